@@ -1,9 +1,11 @@
 //! Assembles a peer from its data directory, identity, store, brain, mesh, executor and API.
 //!
 //! [`run_with`] covers the peer's whole lifetime. `lifecycle` has the startup and shutdown steps, `adapters` connects the
-//! components to each other, and `services` has the background tasks. `warnings` collects problems for `rialto status`.
+//! components to each other, and `services` has the workers, which share a `context`.
+//! `warnings` collects problems for `rialto status`.
 
 mod adapters;
+mod context;
 mod lifecycle;
 mod services;
 mod warnings;
@@ -27,17 +29,18 @@ use rialto_node_driver as driver;
 use rialto_node_driver::Ended;
 use rialto_node_driver::counters::Counters;
 use rialto_node_driver::events::EventLog;
-use rialto_node_driver::handle::Handle;
 use rialto_node_driver::ports::Ports;
 use rialto_node_driver::store::{Store, StoreError};
+use rialto_node_executor::Sessions;
 use rialto_node_executor::deadlines::Deadlines;
-use rialto_node_images::{Fetch, PullElection};
+use rialto_node_images::PullElection;
 use rialto_node_mesh as mesh;
 use rialto_node_mesh::{Mesh, MeshError, MeshNotice};
 use rialto_node_network::Network;
 use rialto_node_proxy::client::Proxy;
+use rialto_node_runner::Name;
 use rialto_protocol::Restored;
-use rialto_protocol::base::ids::{ClusterId, PeerId};
+use rialto_protocol::base::ids::ClusterId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::place::PlaceSettings;
 use tokio::sync::{mpsc, oneshot};
@@ -53,7 +56,8 @@ use adapters::images::{FetchByMesh, ImagesForApi};
 use adapters::inviter::Inviter;
 use adapters::logs::LogsForApi;
 use adapters::metrics::NodeMetrics;
-use adapters::network::{Net, Opener};
+use adapters::network::{Dispatch, Net, Opener};
+use context::Context;
 use lifecycle::bootstrap::{LEDGER_FILE, StartMode};
 pub use lifecycle::data_dir;
 use lifecycle::data_dir::{DataDir, DataDirError};
@@ -66,17 +70,17 @@ use lifecycle::progress::Progress;
 pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
 use lifecycle::{bootstrap, discovery, executor, integrity, join, shutdown, unmount};
+use services::addresses::Addresses;
 use services::copies::CopyService;
 use services::floating::{Floating, Parting};
-use services::host_monitor::Describe;
+use services::host_monitor::{Describe, Monitor};
 use services::image_retention::ImageRetention;
-use services::image_stores::ImageStores;
 use services::leases::LeaseManager;
 use services::locks::{Locks, VoterFinder};
-use services::secrets::SecretManager;
+use services::secrets::{KeyKeeper, SecretManager};
 use services::tunnel::TunnelService;
 use services::volume_moves::Transfers;
-use services::{host_monitor, task_network};
+use services::{host_monitor, image_stores, task_network};
 use warnings::Warnings;
 
 /// The reason why a peer could not start or had to stop.
@@ -219,7 +223,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     let peer = Peer::start(config, data_dir, identity, membership, ledger, sockets).await?;
     drop(progress);
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
-    let floating = Floating::start(peer.handle.clone(), peer.config.name.clone(), settings.address_command.as_deref());
+    let floating = Floating::start(&peer.cx, settings.address_command.as_deref());
     peer.run_until_stopped(signals, floating).await
 }
 
@@ -267,21 +271,30 @@ impl TaskNetwork {
     }
 }
 
+/// Starts the workers that look after the containers and their data. Returns the snapshots of their volumes.
+fn start_container_workers(cx: &Context, sessions: &Sessions, copies: Option<Copies>) -> Snapshots {
+    adapters::containers::sweep_volumes(sessions, cx.handle.clone());
+    services::disk_monitor::start(cx);
+    services::cache_eviction::start(cx);
+    services::sibling_hosts::start(cx, sessions.clone());
+    services::usage_monitor::start(cx, sessions.clone());
+    let snapshots = Snapshots::new(sessions.volume_stores().0, copies);
+    services::snapshots::start(cx, snapshots.clone());
+    snapshots
+}
+
 /// A running peer.
 struct Peer {
     /// Present if tasks have their own addresses.
     task_net: Option<TaskNetwork>,
-    me: PeerId,
+    cx: Context,
     config: Config,
     data_dir: DataDir,
-    handle: Handle,
     mesh: Mesh,
     leases: LeaseManager,
     /// Present if the machine runs containers.
     copies: Option<Copies>,
     proxy: Proxy,
-    /// Stops the listeners and background services.
-    closing: CancellationToken,
     /// Tracks the listeners' tasks.
     serving: TaskTracker,
     /// Stops the brain.
@@ -300,26 +313,38 @@ impl Peer {
     ) -> Result<Self, PeerError> {
         let me = identity.peer();
         let brain = bootstrap::brain_config(&config, &identity, &membership)?;
-        let (driver, closing, stop) = (driver::Channels::new(), CancellationToken::new(), CancellationToken::new());
-        let (handle, brain_events) = (driver.handle.clone(), driver.events.clone());
-        let (events, counters) = (EventLog::default(), Counters::default());
+        let driver = driver::Channels::new();
+        let cx = Context {
+            me,
+            machine: config.name.clone(),
+            data: data_dir.path().into(),
+            handle: driver.handle.clone(),
+            inputs: driver.inputs.clone(),
+            events: driver.events.clone(),
+            warnings,
+            closing: CancellationToken::new(),
+        };
+        let handle = &cx.handle;
+
+        // The brain and its ports.
+        let events = EventLog::default();
+        let counters = Counters::default();
         let turns = Arc::new(PullElection::default());
-        let by_mesh =
-            Arc::new(FetchByMesh::new(me, Opener(mesh.clone(), handle.clone()), handle.clone(), turns.clone()));
-        let fetch: Arc<dyn Fetch> = by_mesh.clone();
+        let fetch = Arc::new(FetchByMesh::new(me, Opener(mesh.clone(), handle.clone()), handle.clone(), turns.clone()));
         let secrets = Arc::new(SecretManager::new(identity.clone(), handle.clone()));
-        let (deadlines, etcd) = (Deadlines::default(), listeners.etcd());
+        let deadlines = Deadlines::default();
+        let etcd = listeners.etcd();
         let deps = ExecutorDeps { deadlines: deadlines.clone(), etcd };
-        let setup = executor::start(&config, &data_dir, me, &fetch, secrets.clone(), &warnings, deps);
+        let setup = executor::start(&cx, &config, fetch.clone(), secrets.clone(), deps);
         let (leases, leases_wanted) = LeaseManager::new();
         let ExecutorSetup { tasks, described, images, logs, network, sessions, is_idle, reports } = setup;
-        services::log_retention::start(logs.as_ref(), data_dir.path(), log_retention, &handle, &closing);
-        images.iter().for_each(|images| images.coordinate_with(by_mesh.clone()));
+        services::log_retention::start(&cx, logs.as_ref(), log_retention);
+        images.iter().for_each(|images| images.coordinate_with(fetch.clone()));
         let token_key = identity.clone();
         let peers = Arc::new(Forward::new(Opener(mesh.clone(), handle.clone())));
         let copy_service = CopyService::start(data_dir.path(), me, volume_listen, sessions.as_ref());
         let copies = copy_service.copies.clone();
-        let transfers = Transfers::new(me, data_dir.path().into(), peers.clone(), handle.clone(), &brain_events);
+        let transfers = Transfers::new(me, data_dir.path().into(), peers.clone(), handle.clone(), &cx.events);
         let ports = Ports {
             me,
             sign: Arc::new(move |bytes| identity.sign(bytes)),
@@ -330,94 +355,71 @@ impl Peer {
             events: events.clone(),
             counters: counters.clone(),
         };
-        let (brain_inputs, from_mesh) = (driver.inputs.clone(), driver.mesh.clone());
+        let from_mesh = driver.mesh.clone();
+        let stop = CancellationToken::new();
         let ended = driver.start(brain, restored, store, ports, stop.clone());
 
         // The brain must get the machine's description before any other input. Do not wait for durability: a restarted
-        // peer writes nothing until it has synchronized with another peer.
+        // peer writes nothing until it has synchronized with another peer. A step fails only if the brain has stopped,
+        // which `run_until_stopped` reports.
         let listen = mesh.listening().first().copied().unwrap_or(config.listen);
         let describe =
             Arc::new(Describe::new(&config, listen.port(), described.clone(), network.as_ref().map(Network::range)));
         handle.tell(Request::Identify(describe.host())).await;
         if let Some(network) = network.clone() {
-            services::overflow::start(network, config.overflow_range, handle.clone(), closing.clone()).await;
+            services::overflow::start(&cx, network, config.overflow_range).await;
         }
-        services::place::start(&config, place, &mesh, brain_inputs.clone(), &closing).await;
+        let _ = services::place::start(&cx, &config, place, &mesh).await;
         handle.tell(Request::Describe(describe.now())).await;
-        host_monitor::report_free_space(data_dir.path(), &brain_inputs);
-        bootstrap::log_changed_hardware(me, &config.name, &handle).await;
-        background::spawn(bootstrap::warn_on_removal(me, data_dir.path().into(), handle.clone(), warnings.clone()));
-        let sources = network.as_ref().map(Network::sources).unwrap_or_default();
-        let listening = copies.clone();
-        let of_copies = move || listening.as_ref().filter(|copies| !copies.volumes().is_empty()).map(|_| volume_listen);
-        let ProxySettings { settings, ports: proxy_ports } = proxy;
-        let (proxy, proxy_events) = services::routes::start(settings, me, &handle, &secrets, &closing);
-        let questioner = (proxy.clone(), proxy_events.questions);
-        services::certificates::start(&handle, (secrets.clone(), peers.clone()), questioner, acme_dns, &closing);
-        let of_proxy = (proxy.clone(), proxy_ports);
-        background::spawn(services::addresses::follow(
-            listeners.ports(),
-            of_copies,
-            of_proxy,
-            sources.clone(),
-            handle.clone(),
-        ));
-        listeners.identify_dns_clients(sources.clone());
-        if let Some(network) = network.clone() {
-            let tunnel =
-                TunnelService { me, network, mesh: mesh.clone(), handle: handle.clone(), inputs: brain_inputs.clone() };
-            let listen = SocketAddr::new(config.listen.ip(), listen.port());
-            tunnel.start(data_dir.path(), listen, volume_listen.port(), &closing).await;
-        }
-        let kept = network.clone().map(|network| {
-            let (ports, etcd) = (listeners.ports(), etcd.map(|etcd| etcd.port()));
-            task_network::keep(network, handle.clone(), closing.clone(), &config.name, ports, etcd)
-        });
-        if let Some(sessions) = sessions.clone() {
-            services::volume_scan::start(sessions, handle.clone(), brain_inputs.clone()).await;
-        }
-        copy_service.report_to(brain_inputs.clone(), &closing).await;
-        background::spawn(executor::carry(
-            reports,
-            logs.clone(),
-            sessions.clone(),
-            brain_events.clone(),
-            brain_inputs.clone(),
-        ));
+        host_monitor::report_free_space(&cx);
+        bootstrap::log_changed_hardware(me, &config.name, handle).await;
+        cx.lasting().supervise(Name::Removal, (), |cx, ()| Box::pin(bootstrap::warn_on_removal(cx)));
 
-        let locks =
-            Locks::start((me, membership.cluster), data_dir.path(), mesh.clone(), handle.clone(), closing.clone());
+        // The proxy and the task network.
+        let sources = network.as_ref().map(Network::sources).unwrap_or_default();
+        let mut bound = listeners.ports();
+        bound.proxy.ports = proxy.ports;
+        let (proxy, proxy_events) = services::routes::start(&cx, proxy.settings, secrets.clone());
+        let questioner = (proxy.clone(), proxy_events.questions);
+        services::certificates::start(&cx, (secrets.clone(), peers.clone()), questioner, acme_dns);
+        let addresses = Addresses {
+            listeners: bound,
+            copies: copies.clone(),
+            volume_listen,
+            proxy: proxy.clone(),
+            sources: sources.clone(),
+        };
+        services::addresses::start(&cx, addresses);
+        listeners.identify_dns_clients(sources.clone());
+        let mut task_net = None;
+        if let Some(network) = network.clone() {
+            let tunnel = TunnelService { network: network.clone(), mesh: mesh.clone() };
+            tunnel.start(&cx, SocketAddr::new(config.listen.ip(), listen.port()), volume_listen.port()).await;
+            let kept = task_network::keep(&cx, network.clone(), listeners.ports(), etcd.map(|etcd| etcd.port()));
+            task_net = Some(TaskNetwork { network, kept, is_idle });
+        }
+
+        // The brain must know the volumes before it learns of the tasks.
+        if let Some(sessions) = sessions.clone() {
+            let _ = services::volume_scan::start(&cx, sessions).await;
+        }
+        let _ = copy_service.report_to(&cx).await;
+        executor::forward_reports(&cx, reports, logs.clone(), sessions.clone());
+
         // The peer keeps running without a lock group replica.
-        let locks = locks
-            .map_err(|error| warnings::warn(&warnings, format!("cannot start this peer's lock group replica: {error}")))
-            .ok();
+        let warn =
+            |error| warnings::warn(&cx.warnings, format!("cannot start this peer's lock group replica: {error}"));
+        let locks = Locks::start(&cx, membership.cluster, mesh.clone()).map_err(warn).ok();
         integrity::record_start(&data_dir);
         if let Some(locks) = &locks {
-            locks.monitor(etcd, warnings.clone());
-            copy_service.use_locks(locks, brain_inputs.clone());
+            locks.monitor(&cx, etcd);
+            copy_service.use_locks(&cx, locks);
         }
-        let keeping =
-            leases.clone().run(leases_wanted, locks.clone(), deadlines, brain_events.clone(), closing.clone());
-        background::spawn(keeping);
-        if let Some(sessions) = &sessions {
-            adapters::containers::sweep_volumes(sessions, handle.clone());
-            background::spawn(services::disk_monitor::run(
-                data_dir.path().into(),
-                handle.clone(),
-                brain_inputs.clone(),
-            ));
-            background::spawn(
-                closing.clone().run_until_cancelled_owned(services::cache_eviction::run(data_dir.path().into())),
-            );
-            background::spawn(services::sibling_hosts::run(sessions.clone(), handle.clone()));
-            background::spawn(services::usage_monitor::run(sessions.clone(), handle.clone(), brain_inputs.clone()));
-        }
-        let snapshots = sessions.as_ref().map(|sessions| Snapshots::new(sessions.volume_stores().0, copies.clone()));
-        if let Some(snapshots) = snapshots.clone() {
-            let schedules = services::snapshots::run(snapshots, handle.clone(), brain_inputs.clone());
-            background::spawn(closing.clone().run_until_cancelled_owned(schedules));
-        }
-        listeners.start_tls(&handle, &secrets, warnings.clone(), &closing).await;
+        leases.start(&cx, leases_wanted, locks.clone(), deadlines);
+        let snapshots = sessions.as_ref().map(|sessions| start_container_workers(&cx, sessions, copies.clone()));
+
+        // The API, and everything else that takes requests.
+        listeners.start_tls(&cx, secrets.clone()).await;
         let workload_sockets = sessions.as_ref().and_then(|sessions| sessions.workload_sockets());
         let logs = LogsForApi { store: logs, described, handle: handle.clone() };
         let retention = ImageRetention::new(handle.clone());
@@ -427,21 +429,21 @@ impl Peer {
             machine: config.name.clone(),
             logs: Arc::new(logs),
             containers: Arc::new(ContainersForApi(sessions)),
-            images: Arc::new(ImagesForApi::new(images.clone(), fetch, retention.clone())),
+            images: Arc::new(ImagesForApi::new(images.clone(), fetch.clone(), retention.clone())),
             turns,
             events: Arc::new(events),
             secrets: secrets.clone(),
             inviter: Arc::new(Inviter { cluster: membership.cluster, me, describe: describe.clone() }),
             peers,
             here: LocalInfo { data: data_dir.path().into(), listen, dns_wanted: config.dns, dns: listeners.dns() },
-            warnings,
+            warnings: cx.warnings.clone(),
             network: network.clone(),
             refused: counters.shared(),
             metered: Arc::new(NodeMetrics(mesh.clone())),
             locks: locks.as_ref().map(|locks| locks.group.clone()),
             voters: Arc::new(VoterFinder(locks.clone())),
             token: listeners.token(),
-            closing: closing.clone(),
+            closing: cx.closing.clone(),
         };
         let router = api::router_with(
             api::Setup::from(state)
@@ -452,18 +454,10 @@ impl Peer {
                 .running_operations(listeners.certificates())
                 .backing_up_cluster(),
         );
-        let traffic = services::traffic::run(proxy.clone(), proxy_events.needs, handle.clone(), brain_inputs.clone());
-        background::spawn(closing.clone().run_until_cancelled_owned(traffic));
-        background::spawn(adapters::sites::follow_gateways(mesh.clone(), copies.clone(), handle.clone()));
-        background::spawn(adapters::network::carry(
-            mesh.clone(),
-            mesh_events,
-            from_mesh,
-            handle.clone(),
-            router.clone(),
-            locks.clone(),
-            closing.clone(),
-        ));
+        services::traffic::start(&cx, proxy.clone(), proxy_events.needs);
+        adapters::sites::follow_gateways(&cx, mesh.clone(), copies.clone());
+        let dispatch = Dispatch { mesh_events, brain: from_mesh, router: router.clone(), locks: locks.clone() };
+        adapters::network::start(&cx, &mesh, dispatch);
         if let Some((locks, listener)) = locks.zip(listeners.take_etcd()) {
             // Tasks cannot reach a host-only address, so serve them at the gateway too.
             if let Some((network, etcd)) = network.as_ref().zip(etcd).filter(|(_, etcd)| !etcd.ip().is_unspecified()) {
@@ -471,32 +465,19 @@ impl Peer {
             }
             background::spawn(locks.serve(listener, sources.clone()));
         }
-        let serving = listeners.open(&router, &handle, &config.name, &closing);
+        let serving = listeners.open(&cx, &router);
         if let Some(sockets) = workload_sockets {
-            serving.spawn(api::serve_workloads(router.clone(), sockets, closing.clone()));
+            serving.spawn(api::serve_workloads(router.clone(), sockets, cx.closing.clone()));
         }
-        let counted = mesh.clone();
-        let count = move || counters.set(counted.counters().refused());
-        if let Some(images) = images.clone() {
-            let (machine, keep) = (config.name.clone(), config.keep_images_ms.map(Duration::from_millis));
-            let (handle, closing) = (handle.clone(), closing.clone());
-            background::spawn(
-                ImageStores { images, me, machine, handle, fetch: by_mesh, retention, keep, closing }.run(),
-            );
-        }
-        background::spawn(secrets.keep(closing.clone()));
-        let present = move || images.as_ref().map(adapters::images::names).unwrap_or_default();
-        background::spawn(host_monitor::measure(
-            describe,
-            present,
-            count,
-            handle.clone(),
-            (brain_events, brain_inputs),
-        ));
 
-        let task_net = network.zip(kept).map(|(network, kept)| TaskNetwork { network, kept, is_idle });
-        let peer =
-            Self { task_net, me, config, data_dir, handle, mesh, leases, copies, proxy, closing, serving, stop, ended };
+        if let Some(images) = images.clone() {
+            let keep = config.keep_images_ms.map(Duration::from_millis);
+            image_stores::start(&cx, image_stores::Store { images, fetch, retention, keep });
+        }
+        cx.start(Name::SecretKeys, move |_| KeyKeeper(secrets.clone()));
+        host_monitor::start(&cx, Monitor { describe, images, mesh: mesh.clone(), counters });
+
+        let peer = Self { task_net, cx, config, data_dir, mesh, leases, copies, proxy, serving, stop, ended };
         peer.announce_ready(&membership).await;
         Ok(peer)
     }
@@ -504,8 +485,8 @@ impl Peer {
     /// Logs that the peer is ready. A founder that is still alone also prints how to add a machine.
     async fn announce_ready(&self, membership: &ClusterMembership) {
         let (cluster, name) = (membership.cluster, &self.config.name);
-        tracing::info!(%cluster, peer = %self.me, name, listening = ?self.mesh.listening(), "ready");
-        let alone = self.handle.read(|brain, now| brain.view(now).machines().len() <= 1).await;
+        tracing::info!(%cluster, peer = %self.cx.me, name, listening = ?self.mesh.listening(), "ready");
+        let alone = self.cx.handle.read(|brain, now| brain.view(now).machines().len() <= 1).await;
         if membership.founding.is_some() && alone == Some(true) {
             let greeting = join::greeting(&self.config, cluster);
             match self.config.log_format {
@@ -516,11 +497,12 @@ impl Peer {
         }
     }
 
-    /// Runs until a signal arrives or the brain stops, then shuts down.
+    /// Runs until a signal arrives, or the brain or the mesh stops, then shuts down.
     async fn run_until_stopped(mut self, mut signals: Signals, mut floating: Floating) -> Result<(), PeerError> {
         let stop = tokio::select! {
             stop = signals.next() => stop,
             ended = &mut self.ended => return self.on_brain_exit(ended.ok()).await,
+            () = self.mesh.halted() => return Err(self.on_mesh_panic().await),
         };
         if !signals.is_upgrade() {
             let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Stopping]);
@@ -530,10 +512,10 @@ impl Peer {
             tracing::info!("shutting down and stopping this machine's tasks");
             floating.stop(Parting::HandOver).await;
             let ended = async {
-                shutdown::end_tasks(self.me, &self.handle).await;
-                self.leases.wait_for_revocations(&self.handle).await;
+                shutdown::end_tasks(self.cx.me, &self.cx.handle).await;
+                self.leases.wait_for_revocations(&self.cx.handle).await;
                 if let Some(copies) = &self.copies {
-                    unmount::end_copies(self.me, copies, &self.handle).await;
+                    unmount::end_copies(self.cx.me, copies, &self.cx.handle).await;
                 }
             };
             tokio::select! {
@@ -544,10 +526,10 @@ impl Peer {
         } else {
             tracing::info!("shutting down; tasks keep running");
             floating.stop(Parting::Keep).await;
-            shutdown::announce_restart(&self.handle).await;
+            shutdown::announce_restart(&self.cx.handle).await;
         }
         let keeps_network = signals.is_upgrade() || (!is_final && self.others_need_tunnel().await);
-        self.closing.cancel();
+        self.cx.closing.cancel();
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.serving.wait()).await;
         let is_used = keeps_network || self.task_net.as_ref().is_some_and(|task_net| task_net.is_used(&self.proxy));
         self.stop.cancel();
@@ -564,10 +546,19 @@ impl Peer {
 
     /// Whether the tunnel runs, and relays for other machines or carries the copies of block volumes.
     async fn others_need_tunnel(&self) -> bool {
-        let (me, tunnel) = (self.me, self.task_net.as_ref().and_then(|task_net| task_net.network.tunnel()));
-        let is_relay = self.handle.read(move |brain, now| brain.view(now).place(&me).is_some_and(|own| own.is_relay()));
+        let (me, tunnel) = (self.cx.me, self.task_net.as_ref().and_then(|task_net| task_net.network.tunnel()));
+        let is_relay =
+            self.cx.handle.read(move |brain, now| brain.view(now).place(&me).is_some_and(|own| own.is_relay()));
         tunnel.is_some_and(|tunnel| tunnel.status().borrow().announcement.is_some())
             && (self.copies.as_ref().is_some_and(|copies| !copies.volumes().is_empty()) || is_relay.await == Some(true))
+    }
+
+    /// Flushes the ledger. The mesh cannot restart in place, because all connections share its state.
+    async fn on_mesh_panic(self) -> PeerError {
+        self.cx.closing.cancel();
+        self.stop.cancel();
+        let _ = self.ended.await;
+        PeerError::Door("the mesh panicked; please report this bug with the message above".into())
     }
 
     /// Cleans up after the brain has stopped by itself.
@@ -575,7 +566,7 @@ impl Peer {
         if matches!(ended, Some(Ended::Retired(_))) {
             self.proxy.stop().await;
         }
-        self.closing.cancel();
+        self.cx.closing.cancel();
         self.mesh.shutdown().await;
         match ended {
             Some(Ended::Stopped) => Ok(()),

@@ -17,6 +17,7 @@ use rialto_node_images::{
     Bytes, Config, Coordinator, Digest, Fetch, Freed, ImageInfo, Images, LayerAt, Login, LookupError, Naming,
     PullElection, Pulling,
 };
+use rialto_node_runner::{Failure, Next, Worker};
 use rialto_protocol::api::{ImageConfig, LayerRow, LoginBody};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
@@ -31,10 +32,13 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::network::Opener;
 use super::patient_peers::PatientPeers;
+use crate::peer::context::{self, Context};
 use crate::peer::services::image_retention::ImageRetention;
 
 /// Number of pull election coordinators that are tried, in order, until one responds.
 const COORDINATORS_MAX: usize = 2;
+/// The delay before a record that the brain has refused is offered again.
+const REFUSED_RETRY: Duration = Duration::from_secs(30);
 /// The media type assumed for a manifest that declares none.
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 /// The error on a machine that has no image store.
@@ -419,19 +423,27 @@ async fn is_current(images: &Images, request: &Request) -> bool {
     stored.is_ok_and(|stored| stored == expected)
 }
 
-/// Keeps the ledger's list of this machine's images current as tasks pull images and the store evicts them. Runs until
-/// the peer shuts down.
-pub async fn announce(images: Images, machine: String, handle: Handle) {
-    let (mut changes, scope) = (images.changes(), Scope::new(images.namespace(), &machine, Role::Admin));
-    loop {
-        changes.borrow_and_update();
+/// Keeps the ledger's list of this machine's images current as tasks pull images and the store evicts them.
+pub struct Announcer {
+    pub cx: Context,
+    pub images: Images,
+}
+
+impl Worker for Announcer {
+    fn changes(&self) -> BoxFuture<'static, bool> {
+        let mut changes = self.images.changes();
+        Box::pin(async move { changes.changed().await.is_ok() })
+    }
+
+    async fn step(&mut self) -> Result<Next, Failure> {
+        let Self { cx, images } = &*self;
+        let changes = images.changes();
+        let scope = Scope::new(images.namespace(), &cx.machine, Role::Admin);
         let store = images.clone();
         // The ledger's record of a damaged name stays, because the name is restored from it.
-        let (damaged, here) =
-            spawn_blocking(move || (store.damaged_names(), store.records())).await.unwrap_or_default();
+        let (damaged, here) = context::blocking(move || (store.damaged_names(), store.records())).await?;
         let namespace = scope.namespace.clone();
-        let announced = handle.read(move |brain, now| brain.view(now).in_namespace(&namespace).own_image_records());
-        let Some(announced) = announced.await else { return };
+        let announced = cx.read(move |view| view.in_namespace(&namespace).own_image_records()).await?;
         let mut requests = Vec::new();
         for ImageInfo { name, digest, bytes, layers } in &here {
             let is_marked = |layers: &Vec<u64>| layers.last() == Some(&IMPORT_MARK);
@@ -445,19 +457,21 @@ pub async fn announce(images: Images, machine: String, handle: Handle) {
             let (bytes, layers) = (0, Vec::new());
             requests.push(Request::Image { name, digest, bytes, layers, present: false, brought: false });
         }
+        let mut next = Next::OnChange;
         for request in requests {
             // An import may have moved the name since the listing. Replacing its record would lose the import's time,
             // and an earlier build would win the tag. The next listing covers the name.
-            if changes.has_changed().unwrap_or(false) && !is_current(&images, &request).await {
+            if changes.has_changed().unwrap_or(false) && !is_current(images, &request).await {
                 continue;
             }
-            if handle.request(Request::Scoped { scope: scope.clone(), request: Box::new(request) }).await.is_err() {
-                return;
+            let request = Request::Scoped { scope: scope.clone(), request: Box::new(request) };
+            if let Err(error) = cx.handle.request(request).await {
+                // The namespace may have used up its share of writes.
+                tracing::debug!(namespace = scope.namespace, %error, "cannot record an image; retrying");
+                next = Next::Within(REFUSED_RETRY);
             }
         }
-        if changes.changed().await.is_err() {
-            return;
-        }
+        Ok(next)
     }
 }
 

@@ -14,6 +14,7 @@ use rialto_node_block::Copies;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::ports::Network;
 use rialto_node_mesh::{Mesh, MeshEvent, MeshNotice, Packet};
+use rialto_node_runner::{Failure, Name, succeeded, supervise};
 use rialto_protocol::base::ids::{MoveId, PeerId, VolumeId};
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
@@ -26,6 +27,7 @@ use rialto_protocol::{Event, Input};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use crate::peer::context::{Context, OrClosed};
 use crate::peer::services::locks::Locks;
 use crate::peer::services::place;
 use crate::peer::services::volume_moves::Transfers;
@@ -134,24 +136,34 @@ impl Network for Net {
     }
 }
 
+/// The mesh's events and their recipients.
+pub struct Dispatch {
+    pub mesh_events: mpsc::Receiver<MeshNotice>,
+    pub brain: mpsc::Sender<Input>,
+    pub router: Router,
+    pub locks: Option<Locks>,
+}
+
 /// Dispatches mesh events to the brain, the API and the lock group until the mesh stops.
-pub async fn carry(
-    mesh: Mesh,
-    mut mesh_events: mpsc::Receiver<MeshNotice>,
-    brain: mpsc::Sender<Input>,
-    handle: Handle,
-    router: Router,
-    locks: Option<Locks>,
-    closing: CancellationToken,
-) {
-    mesh.serve_forwarding(super::sites::ForwardedJoins(handle.clone()));
-    let reader = handle.clone();
+pub fn start(cx: &Context, mesh: &Mesh, dispatch: Dispatch) {
+    mesh.serve_forwarding(super::sites::ForwardedJoins(cx.handle.clone()));
+    let reader = cx.handle.clone();
     mesh.serve_inquiries(Arc::new(move |id| {
         let handle = reader.clone();
         async move { handle.read(move |brain, now| brain.view(now).invitation_route(&id)).await.flatten() }.boxed()
     }));
-    while let Some(event) = mesh_events.recv().await {
-        let input = match event {
+    // The worker outlives `closing`, but the API's streams do not.
+    supervise(Name::MeshEvents, &CancellationToken::new(), (cx.clone(), dispatch), |(cx, dispatch)| {
+        Box::pin(carry(cx, dispatch))
+    });
+}
+
+async fn carry(Context { handle, closing, .. }: &Context, dispatch: &mut Dispatch) -> Result<(), Failure> {
+    let Dispatch { mesh_events, brain, router, locks } = dispatch;
+    loop {
+        succeeded();
+        let room = brain.reserve().await.or_closed()?;
+        let input = match mesh_events.recv().await.or_closed()? {
             MeshNotice::Event(MeshEvent::Link { peer, up }) => Event::Link { peer, up }.into(),
             MeshNotice::Event(MeshEvent::Message { from, message }) => {
                 Event::Received { from, message, verified: false }.into()
@@ -212,10 +224,7 @@ pub async fn carry(
             // The mesh has already counted and logged a malformed message.
             _ => continue,
         };
-        // Sending fails only after the brain has stopped, which ends the peer.
-        if brain.send(input).await.is_err() {
-            return;
-        }
+        room.send(input);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Gives the mesh and the copies of volumes what they need from the ledger in a cluster over several sites.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,29 +10,41 @@ use futures::future::BoxFuture;
 use rialto_node_block::Copies;
 use rialto_node_driver::handle::Handle;
 use rialto_node_mesh::{Forwarding, Mesh};
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::ledger::record::Stored;
+
+use crate::peer::context::{Context, OrClosed};
 
 /// Minimum interval between two readings of all members.
 const READ_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Keeps the gateway addresses up to date until the brain stops.
-pub async fn follow_gateways(mesh: Mesh, copies: Option<Copies>, handle: Handle) {
-    let mut known = HashMap::new();
+pub fn follow_gateways(cx: &Context, mesh: Mesh, copies: Option<Copies>) {
+    cx.lasting().supervise(Name::Gateways, (mesh, copies, HashMap::new()), |cx, (mesh, copies, known)| {
+        Box::pin(follow(cx, mesh, copies.as_ref(), known))
+    });
+}
+
+async fn follow(
+    cx: &Context,
+    mesh: &Mesh,
+    copies: Option<&Copies>,
+    known: &mut HashMap<PeerId, Option<SocketAddr>>,
+) -> Result<(), Failure> {
     loop {
-        let changed = handle.cluster_change();
-        let Some(gateways) = handle.watch(|brain, now| brain.view(now).gateways()).await else { return };
+        let changed = cx.handle.cluster_change();
+        let gateways = cx.watch(|view| view.gateways()).await?;
         // A pair is undecided for a moment whenever one of its machines starts.
         let kept = gateways.undecided.iter().filter_map(|peer| Some((*peer, *known.get(peer)?)));
-        known = kept.chain(gateways.remote).collect();
+        *known = kept.chain(gateways.remote).collect();
         let own = gateways.own.filter(|_| !known.is_empty());
         mesh.set_remote(known.clone(), own);
-        if let Some(copies) = &copies {
+        if let Some(copies) = copies {
             copies.set_gateway(own);
         }
-        if !changed.await {
-            return;
-        }
+        succeeded();
+        changed.await.or_closed()?;
         tokio::time::sleep(READ_INTERVAL).await;
     }
 }

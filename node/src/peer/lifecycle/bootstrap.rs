@@ -1,6 +1,6 @@
 //! Decides at startup whether the peer resumes its cluster, creates a new one, or joins one with a token.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use rialto_locks::node_id;
 use rialto_node_base::identity::{ClusterMembership, Identity, random};
@@ -8,6 +8,7 @@ use rialto_node_base::invitation::Invitation;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::store::Store;
+use rialto_node_runner::{Failure, succeeded};
 use rialto_protocol::api::{App, has_ended};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::view::{TaskFilter, View};
@@ -16,7 +17,8 @@ use rialto_protocol::{Brain, Config as BrainConfig, FORGET_AFTER_MS};
 use super::data_dir::DataDir;
 use crate::config::Config;
 use crate::peer::PeerError;
-use crate::peer::warnings::{Warnings, warn};
+use crate::peer::context::{Context, OrClosed};
+use crate::peer::warnings::warn;
 
 /// The name of the ledger file in the data directory.
 pub const LEDGER_FILE: &str = "ledger.redb";
@@ -137,12 +139,12 @@ pub fn how_to_rejoin(data: &Path) -> String {
 
 /// Adds a warning when this machine is removed from the cluster. Nothing else would report it, and the old token no
 /// longer works.
-pub async fn warn_on_removal(me: PeerId, data: PathBuf, handle: Handle, warnings: Warnings) {
-    if !handle.departure(me).await {
-        return;
-    }
-    let next_step = format!("to rejoin, move {} away and join again with a new token", data.display());
-    warn(&warnings, format!("this machine was removed from the cluster; {next_step}"));
+pub async fn warn_on_removal(cx: &Context) -> Result<(), Failure> {
+    succeeded();
+    cx.handle.departure(cx.me).await.or_closed()?;
+    let next_step = format!("to rejoin, move {} away and join again with a new token", cx.data.display());
+    warn(&cx.warnings, format!("this machine was removed from the cluster; {next_step}"));
+    Ok(())
 }
 
 #[cfg(test)]
@@ -283,9 +285,10 @@ mod tests {
                 look(&brain, clock::now());
             }
         });
-        let warnings = Warnings::default();
-        warn_on_removal(me.peer(), "/srv/rialto".into(), Handle::new(calls, changes), warnings.clone()).await;
-        let text = warnings.lock().unwrap().concat();
+        let (cx, ..) = crate::peer::context::tests::context();
+        let cx = Context { me: me.peer(), data: "/srv/rialto".into(), handle: Handle::new(calls, changes), ..cx };
+        warn_on_removal(&cx).await.unwrap();
+        let text = cx.warnings.lock().unwrap().concat();
         assert!(text.contains("was removed") && text.contains("move /srv/rialto away"), "{text}");
     }
 }

@@ -9,7 +9,7 @@ use rialto_node_mesh::Mesh;
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
-use super::join::retry_delay;
+use super::join::RETRY;
 use crate::config::Bootstrap;
 
 /// Timeout for resolving one name.
@@ -46,7 +46,7 @@ pub async fn find_members(mesh: Mesh, mut hosts: Vec<Bootstrap>, token: Option<S
     hosts.extend(relays.iter().filter_map(|relay| relay.to_string().parse::<Bootstrap>().ok()));
     let mut attempt = FIRST_RETRY;
     while !hosts.is_empty() {
-        sleep(retry_delay(attempt)).await;
+        sleep(RETRY.delay(attempt)).await;
         attempt = attempt.saturating_add(1);
         if mesh.reaches_member() {
             return;

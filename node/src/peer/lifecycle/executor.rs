@@ -14,6 +14,7 @@ use rialto_node_executor::{Executor, ExecutorEvent, HostResources, Sessions};
 use rialto_node_images::{Fetch, Images, Logins, Settings};
 use rialto_node_network as network;
 use rialto_node_network::Network;
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_node_task::host_image::exposed_directory;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::event::TaskReport;
@@ -22,8 +23,8 @@ use rialto_protocol::model::{Executor as Described, TaskSpec};
 use rialto_protocol::{Event, Input};
 use tokio::sync::mpsc;
 
-use super::data_dir::DataDir;
 use crate::config::{Config, ExecutorKind};
+use crate::peer::context::{Context, OrClosed};
 use crate::peer::services::secrets::SecretManager;
 use crate::peer::warnings::{Warnings, warn};
 
@@ -58,37 +59,33 @@ pub struct ExecutorDeps {
 
 /// Starts the configured executor, if this process has the required privileges. Its reports queue up in `reports`.
 pub fn start(
+    cx: &Context,
     config: &Config,
-    data_dir: &DataDir,
-    me: PeerId,
-    fetch: &Arc<dyn Fetch>,
+    fetch: Arc<dyn Fetch>,
     secrets: Arc<SecretManager>,
-    warnings: &Warnings,
     deps: ExecutorDeps,
 ) -> ExecutorSetup {
     let (reports_tx, reports) = mpsc::channel(REPORTS_QUEUED_MAX);
     let (executor, described, network) = match config.executor {
         ExecutorKind::Null => (Executor::null(reports_tx), Described::Null, None),
-        ExecutorKind::Container => {
-            match containers(config, data_dir, me, fetch.clone(), secrets, reports_tx.clone(), warnings, deps) {
-                Ok((executor, network)) => (executor, Described::Container, network),
-                Err(reason) => {
-                    tracing::warn!("this machine cannot run tasks and offers no capacity: {reason}");
-                    let tasks = Arc::new(NoTasks { reason: reason.clone(), reports_tx: reports_tx.clone() });
-                    let _ = reports_tx.try_send(ExecutorEvent::Found);
-                    return ExecutorSetup {
-                        tasks,
-                        described: Described::None(reason),
-                        images: None,
-                        logs: None,
-                        network: None,
-                        sessions: None,
-                        is_idle: Arc::new(|| true),
-                        reports,
-                    };
-                }
+        ExecutorKind::Container => match containers(cx, config, fetch, secrets, reports_tx.clone(), deps) {
+            Ok((executor, network)) => (executor, Described::Container, network),
+            Err(reason) => {
+                tracing::warn!("this machine cannot run tasks and offers no capacity: {reason}");
+                let tasks = Arc::new(NoTasks { reason: reason.clone(), reports_tx: reports_tx.clone() });
+                let _ = reports_tx.try_send(ExecutorEvent::Found);
+                return ExecutorSetup {
+                    tasks,
+                    described: Described::None(reason),
+                    images: None,
+                    logs: None,
+                    network: None,
+                    sessions: None,
+                    is_idle: Arc::new(|| true),
+                    reports,
+                };
             }
-        }
+        },
     };
     let (images, logs, sessions) = (executor.images().cloned(), executor.logs(), executor.sessions());
     if let Some(sessions) = &sessions {
@@ -100,15 +97,12 @@ pub fn start(
     ExecutorSetup { tasks: executor, described, images, logs, network, sessions, is_idle, reports }
 }
 
-#[allow(clippy::too_many_arguments)]
 fn containers(
+    cx: &Context,
     config: &Config,
-    data_dir: &DataDir,
-    me: PeerId,
     fetch: Arc<dyn Fetch>,
     secrets: Arc<SecretManager>,
     reports_tx: mpsc::Sender<ExecutorEvent>,
-    warnings: &Warnings,
     deps: ExecutorDeps,
 ) -> Result<(Executor, Option<Network>), String> {
     probe()?;
@@ -124,15 +118,15 @@ fn containers(
         ..Default::default()
     };
     let images =
-        Images::of_peer(data_dir.path(), settings).map_err(|error| format!("cannot open the image store: {error}"))?;
-    let network = network(config, me, warnings);
+        Images::of_peer(&cx.data, settings).map_err(|error| format!("cannot open the image store: {error}"))?;
+    let network = network(config, cx.me, &cx.warnings);
     let (allows, devices) = (config.allow.clone(), config.devices.clone());
     let provisions = HostResources { allows, devices, gpus: config.cdi_gpus.clone(), secrets: Some(secrets) };
     // The socket makes its user an administrator, and the key lets its reader pose as the peer.
     let private = config.api_tls_files.iter().map(|files| &files.key).chain([&config.socket]);
     let config = executor::Config {
-        data: data_dir.path().into(),
-        prefix: cgroup_prefix(me),
+        data: cx.data.clone(),
+        prefix: cgroup_prefix(cx.me),
         hide: private.filter_map(|file| exposed_directory(file)).collect(),
         network: network.clone(),
         provisions,
@@ -167,37 +161,52 @@ fn network(config: &Config, me: PeerId, warnings: &Warnings) -> Option<Network> 
 }
 
 /// Forwards the executor's reports to the brain. `logs` is `None` if the machine keeps none.
-pub async fn carry(
-    mut reports: mpsc::Receiver<ExecutorEvent>,
+pub fn forward_reports(
+    cx: &Context,
+    queue: mpsc::Receiver<ExecutorEvent>,
     logs: Option<LogStore>,
     sessions: Option<Sessions>,
-    events: mpsc::Sender<Event>,
-    inputs: mpsc::Sender<Input>,
 ) {
-    while let Some(report) = reports.recv().await {
+    let reports = Reports { queue, unsent: None, logs, sessions };
+    cx.lasting().supervise(Name::TaskReports, reports, |cx, reports| Box::pin(carry(cx, reports)));
+}
+
+struct Reports {
+    queue: mpsc::Receiver<ExecutorEvent>,
+    /// The report that waits for room in the brain's queue. The inputs that precede it are safe to repeat.
+    unsent: Option<ExecutorEvent>,
+    logs: Option<LogStore>,
+    sessions: Option<Sessions>,
+}
+
+async fn carry(cx: &Context, Reports { queue, unsent, logs, sessions }: &mut Reports) -> Result<(), Failure> {
+    loop {
+        succeeded();
+        if unsent.is_none() {
+            *unsent = queue.recv().await;
+        }
+        let report = unsent.clone().or_closed()?;
         // A task that has succeeded just before its eviction needs no second run, unless it has lost a process.
         if let ExecutorEvent::Task { claim, report } = &report
             && report.is_end()
             && !matches!(report, TaskReport::Exited { exit_code: 0, oom_killed: false, .. })
             && sessions.as_ref().is_some_and(|sessions| sessions.was_evicted(*claim))
         {
-            // The queue holds one input. Once it has room again, the brain has this one before the exit.
-            let _ = inputs.send(Input::KilledForShortage(*claim)).await;
-            let _ = inputs.reserve().await;
+            // The brain must have this before the exit.
+            cx.send(Input::KilledForShortage(*claim)).await?;
+            cx.flush().await?;
         }
         if let ExecutorEvent::Task { claim, report: TaskReport::Exited { .. } } = report
             && logs.as_ref().is_none_or(|logs| logs.is_empty(claim))
         {
-            // If this fails, so does the send below.
-            let _ = events.send(Event::Silent { claim }).await;
+            cx.events.send(Event::Silent { claim }).await.or_closed()?;
         }
         let event = match report {
             ExecutorEvent::Task { claim, report } => Event::Task { claim, report },
             ExecutorEvent::Found => Event::TasksFound,
         };
-        if events.send(event).await.is_err() {
-            return;
-        }
+        cx.events.send(event).await.or_closed()?;
+        *unsent = None;
     }
 }
 
@@ -225,4 +234,26 @@ impl Tasks for NoTasks {
     }
 
     fn forget(&self, _: ClaimId) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::context::tests::{context, restart};
+
+    #[tokio::test(start_paused = true)]
+    async fn reports_that_wait_for_a_busy_brain_survive_a_restart_in_order() {
+        let (cx, _, mut events) = context();
+        let (reports_tx, reports) = mpsc::channel(REPORTS_QUEUED_MAX);
+        let executor = NoTasks { reason: "it is a test".into(), reports_tx };
+        let claims = [1, 2, 3].map(|byte| ClaimId([byte; 16]));
+        claims.iter().for_each(|claim| executor.fail(*claim));
+        forward_reports(&cx, reports, None, None);
+        for expected in claims {
+            restart(Name::TaskReports).await;
+            assert!(matches!(events.try_recv(), Ok(Event::Task { claim, .. }) if claim == expected));
+        }
+        restart(Name::TaskReports).await;
+        assert!(events.is_empty());
+    }
 }

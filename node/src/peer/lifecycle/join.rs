@@ -13,6 +13,7 @@ use rialto_node_base::identity::ClusterMembership;
 use rialto_node_base::invitation::{Invitation, alternatives, relays};
 use rialto_node_base::verify::proved;
 use rialto_node_mesh::{Forwarded, HelloError, Mesh, OpenError};
+use rialto_primitives::Backoff;
 use rialto_protocol::base::codec::decode;
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::ledger::index::Admission;
@@ -24,6 +25,8 @@ use super::discovery;
 use crate::config::{Bootstrap, Config};
 use crate::peer::PeerError;
 
+/// The delays between attempts to reach a member.
+pub(super) const RETRY: Backoff = Backoff::from_ms(500, 30_000);
 /// How long one member may take to respond before the next one is asked too.
 const NEXT_MEMBER: Duration = Duration::from_secs(2);
 /// How long the inviter may take to respond before the relays are asked too.
@@ -107,7 +110,7 @@ impl<'a> Joining<'a> {
                 // Report readiness to the service manager, and keep retrying.
                 let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
             }
-            let wait = retry_delay(attempt);
+            let wait = RETRY.delay(attempt);
             if limit.is_some_and(|limit| began.elapsed() + wait > limit) {
                 return Err(PeerError::NotAdmitted(why));
             }
@@ -246,15 +249,10 @@ pub fn find_inviter(mesh: &Mesh, invitation: Invitation) {
         // date.
         while let Err(OpenError::Unreachable(why)) = mesh.open(inviter, &addresses).await {
             tracing::debug!(%inviter, attempt, "inviter not reached yet: {why}");
-            tokio::time::sleep(retry_delay(attempt)).await;
+            tokio::time::sleep(RETRY.delay(attempt)).await;
             attempt += 1;
         }
     });
-}
-
-/// Returns the delay before the next attempt: half a second, doubling up to 30 seconds.
-pub(super) fn retry_delay(attempt: u32) -> Duration {
-    Duration::from_millis(500).saturating_mul(1 << attempt.min(6)).min(Duration::from_secs(30))
 }
 
 /// Returns the message that shows the founder how to add a machine.

@@ -7,19 +7,17 @@ use axum::Router;
 use rialto_node_api as api;
 use rialto_node_api::Token;
 use rialto_node_api::certificates::CurrentCertificates;
-use rialto_node_base::background;
 use rialto_node_dns::Dns;
-use rialto_node_driver::handle::Handle;
 use rialto_node_network::Sources;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::listeners::Listeners as MachineListeners;
 use tokio::net::{TcpListener, UnixListener};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::data_dir::DataDir;
 use crate::config::Config;
 use crate::peer::PeerError;
+use crate::peer::context::Context;
 use crate::peer::services::addresses::over_ipv4;
 use crate::peer::services::secrets::SecretManager;
 use crate::peer::services::tls::TlsService;
@@ -133,19 +131,11 @@ impl Listeners {
     }
 
     /// Starts supplying the TLS listener with certificates. Without a listener, withdraws that of an earlier run.
-    pub async fn start_tls(
-        &mut self,
-        handle: &Handle,
-        secrets: &Arc<SecretManager>,
-        warnings: Warnings,
-        closing: &CancellationToken,
-    ) {
-        let Some(service) = self.tls_service.take() else { return handle.tell(Request::AdvertiseTls(None)).await };
-        background::spawn(closing.clone().run_until_cancelled_owned(service.run(
-            handle.clone(),
-            secrets.clone(),
-            warnings,
-        )));
+    pub async fn start_tls(&mut self, cx: &Context, secrets: Arc<SecretManager>) {
+        match self.tls_service.take() {
+            Some(service) => service.start(cx, secrets),
+            None => cx.handle.tell(Request::AdvertiseTls(None)).await,
+        }
     }
 
     /// The address of the DNS server.
@@ -154,7 +144,8 @@ impl Listeners {
     }
 
     /// Serves the API and DNS until `closing` is cancelled. Shutdown waits on the returned tracker.
-    pub fn open(self, router: &Router, handle: &Handle, machine: &str, closing: &CancellationToken) -> TaskTracker {
+    pub fn open(self, cx: &Context, router: &Router) -> TaskTracker {
+        let Context { handle, machine, closing, .. } = cx;
         let serving = TaskTracker::new();
         serving.spawn(api::serve_socket(router.clone(), self.socket, closing.clone()));
         if let Some(listener) = self.tcp {

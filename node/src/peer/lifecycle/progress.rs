@@ -3,6 +3,8 @@
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
+use rialto_primitives::Backoff;
+
 /// The duration of a step before the first warning. The time between warnings then doubles up to the maximum.
 const PATIENCE: Duration = Duration::from_secs(10);
 const PATIENCE_MAX: Duration = Duration::from_secs(300);
@@ -19,14 +21,16 @@ impl Progress {
     fn with(mut step: &'static str, first: Duration, warn: impl Fn(&'static str, Duration) + Send + 'static) -> Self {
         let (sender, steps) = mpsc::channel();
         let watch = move || {
-            let (mut began, mut patience) = (Instant::now(), first);
+            let mut began = Instant::now();
+            let mut patience = Backoff::new(first, PATIENCE_MAX);
             loop {
-                match steps.recv_timeout(patience) {
-                    Ok(next) => (step, began, patience) = (next, Instant::now(), first),
-                    Err(RecvTimeoutError::Timeout) => {
-                        warn(step, began.elapsed());
-                        patience = (2 * patience).min(PATIENCE_MAX);
+                match steps.recv_timeout(patience.fail()) {
+                    Ok(next) => {
+                        step = next;
+                        began = Instant::now();
+                        patience.reset();
                     }
+                    Err(RecvTimeoutError::Timeout) => warn(step, began.elapsed()),
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
             }

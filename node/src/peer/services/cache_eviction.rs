@@ -1,30 +1,32 @@
 //! Deletes the caches of tasks when they are old, when the disk is short of space, or to keep a disk limit.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::host::is_disk_low;
+use rialto_node_runner::{Failure, Name};
 use rialto_node_task::caches::Caches;
 use rialto_node_task::disk_use::measure;
 use rialto_protocol::model::disk_use::DiskMeasurement;
 use rialto_protocol::view::DiskWatch;
+
+use crate::peer::context::{Context, blocking};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// Unused caches leave this fraction of a disk limit free, because a task on another machine cannot evict them.
 const FREE_PART: u64 = 10;
 
 /// Sweeps the caches periodically.
-pub async fn run(data: PathBuf) {
-    loop {
-        tokio::time::sleep(SWEEP_INTERVAL).await;
-        let caches = Caches::at(&data);
-        if caches.path().exists()
-            && let Ok(Err(error)) = spawn_blocking(move || caches.sweep(|| is_disk_low(caches.path()))).await
-        {
-            tracing::warn!(%error, "cannot evict the caches of tasks");
-        }
+pub fn start(cx: &Context) {
+    cx.every(Name::CacheEviction, SWEEP_INTERVAL, (), |cx, ()| Box::pin(sweep(Caches::at(&cx.data))));
+}
+
+async fn sweep(caches: Caches) -> Result<(), Failure> {
+    if caches.path().exists() {
+        let swept = blocking(move || caches.sweep(|| is_disk_low(caches.path()))).await?;
+        swept.map_err(|error| format!("cannot evict the caches of tasks: {error}"))?;
     }
+    Ok(())
 }
 
 /// Measures a namespace, after evicting the unused caches that bring it near its limit. Also returns whether to repeat

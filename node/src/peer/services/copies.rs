@@ -4,23 +4,24 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use rialto_node_base::background::{self, spawn_blocking};
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_block::{Copies, Daemon, Settings, frontend};
 use rialto_node_executor::{BlockVolumes, Sessions};
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::model::copies::CopyReport;
 use rialto_protocol::model::register::{RegisterReply, RegisterRequest};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use super::locks::Locks;
+use crate::peer::context::{Context, OrClosed};
 use crate::peer::lifecycle::executor::cgroup_prefix;
 
 /// The interval at which a machine that cannot mount block volumes checks again.
@@ -43,7 +44,7 @@ struct Link {
 
 impl Daemon for Link {
     fn report(&self, volume: VolumeId, report: CopyReport) {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner).insert(volume, report);
+        self.reports().insert(volume, report);
         self.has_reports.notify_one();
     }
 
@@ -59,13 +60,27 @@ impl Daemon for Link {
 }
 
 impl Link {
-    /// Returns `None` once the brain has stopped.
-    async fn deliver(&self, inputs: &mpsc::Sender<Input>) -> Option<()> {
-        let reports = std::mem::take(&mut *self.reports.lock().unwrap_or_else(PoisonError::into_inner));
-        for (volume, report) in reports {
-            inputs.send(Input::Copy { volume, report: Box::new(report) }).await.ok()?;
+    fn reports(&self) -> MutexGuard<'_, BTreeMap<VolumeId, CopyReport>> {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn deliver(&self, cx: &Context) -> Result<(), Failure> {
+        let volumes: Vec<VolumeId> = self.reports().keys().copied().collect();
+        for volume in volumes {
+            let room = cx.inputs.reserve().await.or_closed()?;
+            if let Some(report) = self.reports().remove(&volume) {
+                room.send(Input::Copy { volume, report: Box::new(report) });
+            }
         }
-        Some(())
+        Ok(())
+    }
+
+    async fn forward(&self, cx: &Context) -> Result<(), Failure> {
+        loop {
+            self.deliver(cx).await?;
+            succeeded();
+            self.has_reports.notified().await;
+        }
     }
 }
 
@@ -101,29 +116,28 @@ impl CopyService {
 
     /// Returns once the brain knows whether this machine can store copies, and has the reports of the adopted ones. The
     /// brain must not learn of the executor's tasks before. Later reports follow in the background.
-    pub async fn report_to(&self, inputs: mpsc::Sender<Input>, closing: &CancellationToken) -> Option<()> {
+    pub async fn report_to(&self, cx: &Context) -> Result<(), Failure> {
         let support = match &self.copies {
             Some(copies) => tokio::join!(probe(), copies.adopted()).0,
             None => Err("it runs no containers".into()),
         };
-        inputs.send(Input::CopySupport(support.clone())).await.ok()?;
-        self.link.deliver(&inputs).await?;
-        drop(inputs.reserve().await.ok()?);
-        self.copies.as_ref()?;
-        background::spawn(closing.clone().run_until_cancelled_owned(await_support(support, inputs.clone())));
-        let link = self.link.clone();
-        background::spawn(closing.clone().run_until_cancelled_owned(async move {
-            while link.deliver(&inputs).await.is_some() {
-                link.has_reports.notified().await;
-            }
-        }));
-        Some(())
+        cx.send(Input::CopySupport(support.clone())).await?;
+        self.link.deliver(cx).await?;
+        cx.flush().await?;
+        if self.copies.is_some() {
+            cx.supervise(Name::CopyReports, (self.link.clone(), support), |cx, (link, support)| {
+                Box::pin(async { tokio::try_join!(link.forward(cx), await_support(cx, support)).map(drop) })
+            });
+        }
+        Ok(())
     }
 
     /// Lets the copies reach their registers, and tells the brain when the lock group has one voter.
-    pub fn use_locks(&self, locks: &Locks, inputs: mpsc::Sender<Input>) {
+    pub fn use_locks(&self, cx: &Context, locks: &Locks) {
         let _ = self.link.locks.set(locks.clone());
-        background::spawn(locks.closing.clone().run_until_cancelled_owned(report_sole_voter(locks.clone(), inputs)));
+        cx.supervise(Name::SoleVoter, (locks.clone(), None), |cx, (locks, known)| {
+            Box::pin(report_sole_voter(cx, locks, known))
+        });
     }
 }
 
@@ -132,25 +146,47 @@ async fn probe() -> Result<(), String> {
 }
 
 /// Notices when an administrator has installed what the machine lacked.
-async fn await_support(mut known: Result<(), String>, inputs: mpsc::Sender<Input>) -> Option<()> {
+async fn await_support(cx: &Context, known: &mut Result<(), String>) -> Result<(), Failure> {
     while known.is_err() {
         sleep(PROBE_INTERVAL).await;
         let support = probe().await;
-        if std::mem::replace(&mut known, support.clone()) != support {
-            inputs.send(Input::CopySupport(support)).await.ok()?;
+        if *known != support {
+            cx.send(Input::CopySupport(support.clone())).await?;
+            *known = support;
         }
     }
-    Some(())
+    Ok(())
 }
 
-async fn report_sole_voter(locks: Locks, inputs: mpsc::Sender<Input>) -> Option<()> {
-    let (mut status, mut known) = (locks.group.changes(), None);
+async fn report_sole_voter(cx: &Context, locks: &Locks, known: &mut Option<PeerId>) -> Result<(), Failure> {
+    let mut status = locks.group.changes();
     loop {
         let voters = status.borrow_and_update().voters.clone();
         let sole = voters.first().filter(|_| voters.len() == 1).and_then(|node| locks.peer_of(*node));
-        if std::mem::replace(&mut known, sole) != sole {
-            inputs.send(Input::SoleVoter(sole)).await.ok()?;
+        if *known != sole {
+            cx.send(Input::SoleVoter(sole)).await?;
+            *known = sole;
         }
-        status.changed().await.ok()?;
+        succeeded();
+        status.changed().await.or_closed()?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::context::tests::{context, restart};
+
+    #[tokio::test(start_paused = true)]
+    async fn reports_that_wait_for_a_busy_brain_survive_a_restart() {
+        let (cx, mut inputs, _) = context();
+        let link = Arc::<Link>::default();
+        let volumes = [1, 2, 3].map(|byte| VolumeId([byte; 16]));
+        volumes.iter().for_each(|volume| link.report(*volume, CopyReport::default()));
+        cx.supervise(Name::CopyReports, link, |cx, link| Box::pin(link.forward(cx)));
+        for expected in volumes {
+            restart(Name::CopyReports).await;
+            assert!(matches!(inputs.try_recv(), Ok(Input::Copy { volume, .. }) if volume == expected));
+        }
     }
 }

@@ -4,18 +4,17 @@
 //! at once when that has changed by enough to bring the namespace near its limit, and otherwise rarely.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use rialto_node_driver::handle::Handle;
+use rialto_node_runner::{Failure, Name, joined, succeeded};
 use rialto_node_task::disk_use::free_space;
 use rialto_protocol::Input;
 use rialto_protocol::view::DiskWatch;
-use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::cache_eviction::measure_within_limit;
+use crate::peer::context::{Context, OrClosed};
 
 /// The interval at which the free space is read: while it changes quickly, while tasks run, and without tasks.
 const POLL_BUSY: Duration = Duration::from_millis(50);
@@ -65,24 +64,31 @@ impl Watched {
     }
 }
 
-/// Runs until the brain stops. While the cluster has no disk limit, it only waits for one.
-pub async fn run(data: PathBuf, handle: Handle, inputs: mpsc::Sender<Input>) -> Option<()> {
+/// While the cluster has no disk limit, the worker only waits for one.
+pub fn start(cx: &Context) {
+    cx.lasting().supervise(Name::DiskLimits, (), |cx, ()| Box::pin(run(cx)));
+}
+
+async fn run(cx: &Context) -> Result<(), Failure> {
+    let Context { data, handle, .. } = cx;
     let mut watched: BTreeMap<String, Watched> = BTreeMap::new();
-    let (mut measuring, mut changes, mut free) = (JoinSet::new(), handle.changes(), free_space(&data));
+    let (mut measuring, mut changes, mut free) = (JoinSet::new(), handle.changes(), free_space(data));
     let mut must_read = true;
     loop {
-        if std::mem::take(&mut must_read) || changes.has_changed().ok()? {
+        succeeded();
+        if std::mem::take(&mut must_read) || changes.has_changed().or_closed()? {
             changes.mark_unchanged();
             let cluster_change = handle.cluster_change();
-            let Some(watches) = handle.read(|brain, now| brain.view(now).disk_watches()).await? else {
+            let Some(watches) = cx.read(|view| view.disk_watches()).await? else {
                 watched.clear();
-                must_read = cluster_change.await.then_some(true)?;
+                cluster_change.await.or_closed()?;
+                must_read = true;
                 continue;
             };
             watched.retain(|namespace, one| one.is_measuring || watches.contains_key(namespace));
             watches.into_iter().for_each(|(namespace, watch)| watched.entry(namespace).or_default().follow(watch));
         }
-        let before = std::mem::replace(&mut free, free_space(&data));
+        let before = std::mem::replace(&mut free, free_space(data));
         let changed = before.iter().zip(free).map(|(before, now)| before.abs_diff(now)).max().unwrap_or(0);
         watched.values_mut().for_each(|one| one.changed = one.changed.saturating_add(changed));
         let now = Instant::now();
@@ -104,13 +110,13 @@ pub async fn run(data: PathBuf, handle: Handle, inputs: mpsc::Sender<Input>) -> 
         };
         let ((measured, must_repeat), namespace, took) = tokio::select! {
             () = pause => continue,
-            Some(done) = measuring.join_next() => done.ok()?,
+            Some(done) = measuring.join_next() => joined(done)?,
         };
         if let Some(one) = watched.get_mut(&namespace) {
             (one.is_measuring, one.last) = (false, Some((Instant::now(), took)));
             one.is_outdated |= must_repeat;
         }
-        inputs.send(Input::DiskMeasured { namespace, measured }).await.ok()?;
+        cx.send(Input::DiskMeasured { namespace, measured }).await?;
         must_read = true;
     }
 }

@@ -6,10 +6,10 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_node_base::background;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
 use rialto_node_floating::{Arp, Interface, Kernel, MoveCommand};
+use rialto_node_runner::{Failure, Name, failed, joined, succeeded};
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::floating::{FloatingChange, LABEL_SUFFIX};
 use rialto_protocol::steward::floating::{Action, Host, Keeper, LIFETIME_MS, PROBE_MS};
@@ -18,6 +18,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::machine;
+use crate::peer::context::Context;
 
 const LIFETIME: Duration = Duration::from_millis(LIFETIME_MS);
 /// The lifetime of an address while its peer restarts or runs the command. Both leave it without renewals.
@@ -51,10 +52,17 @@ pub struct Floating {
 
 impl Floating {
     /// `command` is the setting `--address-command`.
-    pub fn start(handle: Handle, machine: String, command: Option<&str>) -> Self {
-        let setup = Setup { handle, machine, command: command.and_then(MoveCommand::parse) };
+    pub fn start(cx: &Context, command: Option<&str>) -> Self {
+        let setup = Setup {
+            handle: cx.handle.clone(),
+            machine: cx.machine.clone(),
+            command: command.and_then(MoveCommand::parse),
+        };
         let (parting, parted) = watch::channel(None);
-        Self { parting, task: background::spawn(supervise(Arc::new(setup), parted)) }
+        let task = cx.lasting().supervise(Name::FloatingAddresses, (Arc::new(setup), parted), |cx, (setup, parted)| {
+            Box::pin(keep_all(cx, setup, parted.clone()))
+        });
+        Self { parting, task }
     }
 
     /// Ends the service. Call it while the brain still runs.
@@ -67,28 +75,40 @@ impl Floating {
 }
 
 /// Starts a task for each address. Without addresses, it holds no socket and sets no timer.
-async fn supervise(setup: Arc<Setup>, mut parting: watch::Receiver<Option<Parting>>) {
+async fn keep_all(
+    cx: &Context,
+    setup: &Arc<Setup>,
+    mut parting: watch::Receiver<Option<Parting>>,
+) -> Result<(), Failure> {
     let (mut tasks, mut kept) = (JoinSet::new(), BTreeSet::new());
     loop {
         let changed = setup.handle.cluster_change();
-        let Some(duties) = setup.handle.watch(|brain, now| brain.view(now).floating_duties()).await else { return };
+        let duties = cx.watch(|view| view.floating_duties()).await?;
+        succeeded();
         for address in duties.into_iter().filter(|address| kept.insert(*address)) {
             let (setup, parting) = (setup.clone(), parting.clone());
             tasks.spawn(async move {
-                if let Err(error) = keep(&setup, address, parting).await {
-                    tracing::warn!(%error, %address, "cannot manage a floating address; retrying");
+                let result = keep(&setup, address, parting).await;
+                if result.is_err() {
                     sleep(RETRY_INTERVAL).await;
                 }
-                address
+                (address, result.map_err(|error| format!("cannot manage the floating address {address}: {error}")))
             });
         }
         tokio::select! {
             _ = changed => {}
-            Some(Ok(address)) = tasks.join_next() => kept.retain(|one| *one != address),
+            Some(ended) = tasks.join_next() => {
+                let (address, result) = joined(ended)?;
+                kept.remove(&address);
+                result.unwrap_or_else(failed);
+            }
             _ = parting.changed() => break,
         }
     }
-    while tasks.join_next().await.is_some() {}
+    while let Some(ended) = tasks.join_next().await {
+        joined(ended)?.1.unwrap_or_else(failed);
+    }
+    Ok(())
 }
 
 /// Keeps one address until the cluster no longer has it, or the peer stops.

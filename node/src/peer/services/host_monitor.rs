@@ -8,18 +8,21 @@ use std::time::Duration;
 
 use rialto_node_base::host::{available_bytes, is_disk_full};
 use rialto_node_base::reserve;
-use rialto_node_driver::handle::Handle;
-use rialto_node_images::platform;
+use rialto_node_driver::counters::Counters;
+use rialto_node_images::{Images, platform};
+use rialto_node_mesh::Mesh;
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::event::{Description, Request};
 use rialto_protocol::model::constraint::ARCHITECTURE;
 use rialto_protocol::model::hardware::Host;
 use rialto_protocol::model::{Executor, Range, Resources};
 use rialto_protocol::{Event, Input};
-use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use crate::config::Config;
 use crate::machine::{self, Load};
+use crate::peer::adapters::images::names;
+use crate::peer::context::{Context, OrClosed};
 
 /// Interval between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
@@ -69,16 +72,24 @@ impl Describe {
     }
 }
 
-/// Measures periodically until the brain stops. `each` is called on every tick.
-pub async fn measure(
-    describe: Arc<Describe>,
-    images: impl Fn() -> Vec<String> + Send + 'static,
-    each: impl Fn() + Send + 'static,
-    handle: Handle,
-    (events, inputs): (mpsc::Sender<Event>, mpsc::Sender<Input>),
-) {
+/// What the worker measures.
+pub struct Monitor {
+    pub describe: Arc<Describe>,
+    pub images: Option<Images>,
+    pub mesh: Mesh,
+    /// They get the mesh's counts of refused input.
+    pub counters: Counters,
+}
+
+pub fn start(cx: &Context, monitor: Monitor) {
+    let reported = monitor.describe.now();
+    cx.lasting()
+        .supervise(Name::Host, (monitor, reported), |cx, (monitor, reported)| Box::pin(measure(cx, monitor, reported)));
+}
+
+async fn measure(cx: &Context, monitor: &Monitor, reported: &mut Description) -> Result<(), Failure> {
+    let Monitor { describe, images, mesh, counters } = monitor;
     let mut load = Load::default();
-    let mut reported = describe.now();
     // The first tick repeats the host, which may have changed since the start.
     let mut identified = None;
     let mut ticks = tokio::time::interval(MEASURE_INTERVAL);
@@ -89,32 +100,32 @@ pub async fn measure(
             _ = ticks.tick() => {}
             () = disk_change(&describe.config.data, disk_full) => {}
         }
-        each();
+        counters.set(mesh.counters().refused());
         reserve::replenish(&describe.config.data);
         disk_full = is_disk_full(&describe.config.data);
-        let measured = Event::Measured { load_millis: load.look(), images: images(), disk_full };
-        report_free_space(&describe.config.data, &inputs);
-        if events.send(measured).await.is_err() {
-            return;
-        }
+        let images = images.as_ref().map(names).unwrap_or_default();
+        let measured = Event::Measured { load_millis: load.look(), images, disk_full };
+        report_free_space(cx);
+        cx.events.send(measured).await.or_closed()?;
+        succeeded();
         let host = describe.host();
         if identified.replace(host.clone()).as_ref() != Some(&host) {
-            handle.tell(Request::Identify(host)).await;
+            cx.handle.tell(Request::Identify(host)).await;
         }
         let description = describe.now();
-        if description != reported {
-            reported = description.clone();
-            tracing::info!(addresses = ?reported.addresses, "machine description changed");
-            let _ = handle.request(Request::Describe(description)).await;
+        if description != *reported {
+            tracing::info!(addresses = ?description.addresses, "machine description changed");
+            let _ = cx.handle.request(Request::Describe(description.clone())).await;
+            *reported = description;
         }
     }
 }
 
 /// Tells the brain how much space the data directory's disk has left.
-pub fn report_free_space(data: &Path, inputs: &mpsc::Sender<Input>) {
-    if let Some(bytes) = available_bytes(data) {
+pub fn report_free_space(cx: &Context) {
+    if let Some(bytes) = available_bytes(&cx.data) {
         // If the brain is busy, it gets the next measurement.
-        let _ = inputs.try_send(Input::DiskFree(bytes));
+        let _ = cx.inputs.try_send(Input::DiskFree(bytes));
     }
 }
 

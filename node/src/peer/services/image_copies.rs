@@ -1,18 +1,21 @@
 //! Keeps this machine's part of the imported images: completes their copies, and follows their tags.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_node_base::background::{self, spawn_blocking};
-use rialto_node_driver::handle::Handle;
+use futures::future::BoxFuture;
+use rialto_node_base::background;
 use rialto_node_images::{Fetch, Images};
+use rialto_node_runner::{Failure, Name, Next, Worker, joined};
+use rialto_primitives::Backoff;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::view::{ImageBuild, ImageSurvey, View};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
 
-use super::image_retention::ImageRetention;
+use super::image_stores::Store;
+use crate::peer::context::{Context, blocking};
 
 /// The interval between checks without a change in the cluster, and while a copy is due.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
@@ -22,96 +25,108 @@ const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// How long a lost copy must be missing before it is replaced. The machines remove an image one after another.
 const SETTLE: Duration = Duration::from_secs(5);
-/// The delay before another attempt starts at [`SETTLE`] and doubles up to this.
-const RETRY_MAX: Duration = Duration::from_secs(600);
+/// The delays between the attempts at one copy.
+const RETRY: Backoff = Backoff::new(SETTLE, Duration::from_secs(600));
 /// The number of concurrent copies. Each namespace has at most one.
 const COPYING_MAX: usize = 4;
 
 /// A namespace, and the name and digest of a build.
 type Key = (String, String, String);
 
-/// The dependencies of the background work.
-pub struct Copier {
-    /// The store of the default namespace.
-    pub images: Images,
-    pub me: PeerId,
-    pub handle: Handle,
-    pub fetch: Arc<dyn Fetch>,
-    pub retention: ImageRetention,
-}
-
 /// A copy that this machine lacks.
 struct Missing {
     due: Instant,
-    delay: Duration,
+    retry: Backoff,
 }
 
-#[derive(Default)]
-struct Progress {
+struct Copier {
+    cx: Context,
+    /// The store of the default namespace.
+    store: Store,
     is_running: bool,
     missing: BTreeMap<Key, Missing>,
     /// By namespace.
-    copying: BTreeMap<String, JoinHandle<()>>,
+    copying: BTreeMap<String, AbortOnDropHandle<()>>,
     /// By namespace, the time of the latest import that an earlier check saw.
     latest: BTreeMap<String, u64>,
 }
 
-impl Copier {
-    /// Runs until the brain stops.
-    pub async fn run(self) {
-        let mut progress = Progress::default();
-        loop {
-            let (changed, began) = (self.handle.cluster_change(), Instant::now());
-            let Some(surveys) = self.handle.read(|brain, now| surveys(brain.view(now))).await else { return };
-            let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, CHECK_EVERY);
-            progress.copying.retain(|_, copy| !copy.is_finished());
-            let mut before = std::mem::take(&mut progress.missing);
-            for (namespace, survey) in surveys {
-                self.check(&namespace, survey, &mut before, &mut progress).await;
-            }
-            progress.is_running = true;
-            sleep(pause).await;
-            let is_due = progress.missing.values().any(|one| one.due < Instant::now() + CHECK_EVERY);
-            let _ = timeout(if is_due { CHECK_DUE_EVERY } else { CHECK_EVERY }, changed).await;
-        }
+pub fn start(cx: &Context, store: Store) {
+    cx.start(Name::ImageCopies, move |cx| Copier {
+        cx,
+        store: store.clone(),
+        is_running: false,
+        missing: BTreeMap::new(),
+        copying: BTreeMap::new(),
+        latest: BTreeMap::new(),
+    });
+}
+
+impl Worker for Copier {
+    fn changes(&self) -> BoxFuture<'static, bool> {
+        Box::pin(self.cx.handle.cluster_change())
     }
 
+    async fn step(&mut self) -> Result<Next, Failure> {
+        let began = Instant::now();
+        let surveys = self.cx.read(surveys).await?;
+        let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, CHECK_EVERY);
+        for (namespace, copy) in std::mem::take(&mut self.copying) {
+            if copy.is_finished() {
+                joined(copy.await)?;
+            } else {
+                self.copying.insert(namespace, copy);
+            }
+        }
+        let mut before = std::mem::take(&mut self.missing);
+        for (namespace, survey) in surveys {
+            self.check(&namespace, survey, &mut before).await?;
+        }
+        self.is_running = true;
+        sleep(pause).await;
+        let is_due = self.missing.values().any(|one| one.due < Instant::now() + CHECK_EVERY);
+        Ok(Next::Within(if is_due { CHECK_DUE_EVERY } else { CHECK_EVERY }))
+    }
+}
+
+impl Copier {
     async fn check(
-        &self,
+        &mut self,
         namespace: &str,
         survey: ImageSurvey,
         before: &mut BTreeMap<Key, Missing>,
-        progress: &mut Progress,
-    ) {
-        let latest = progress.latest.insert(namespace.into(), survey.latest_import).unwrap_or(0);
+    ) -> Result<(), Failure> {
+        let me = self.cx.me;
+        let latest = self.latest.insert(namespace.into(), survey.latest_import).unwrap_or(0);
         if survey.builds.is_empty() && survey.unrecorded.is_empty() {
-            return;
+            return Ok(());
         }
-        let Ok(store) = self.images.in_namespace(namespace) else { return };
+        let Ok(store) = self.store.images.in_namespace(namespace) else { return Ok(()) };
         let deployed = survey.builds.iter().filter(|build| build.is_kept_here && survey.deployed.contains(build));
         store.spare(deployed.map(|build| build.digest.clone()).collect());
         let now = Instant::now();
-        for build in survey.builds.iter().filter(|build| build.wanted_on.contains(&self.me)) {
+        for build in survey.builds.iter().filter(|build| build.wanted_on.contains(&me)) {
             let key = (namespace.to_owned(), build.name.clone(), build.digest.clone());
-            let mut missing = before.remove(&key).unwrap_or(Missing { due: now + SETTLE, delay: SETTLE });
-            if progress.is_running && build.brought_at > latest {
+            let mut missing = before.remove(&key).unwrap_or(Missing { due: now + SETTLE, retry: RETRY });
+            if self.is_running && build.brought_at > latest {
                 // The import waits for this copy.
                 missing.due = now;
             }
-            if missing.due <= now && progress.copying.len() < COPYING_MAX && !progress.copying.contains_key(namespace) {
-                missing = Missing { due: now + missing.delay, delay: (missing.delay * 2).min(RETRY_MAX) };
+            if missing.due <= now && self.copying.len() < COPYING_MAX && !self.copying.contains_key(namespace) {
+                missing.due = now + missing.retry.fail();
                 let is_needed = !build.is_superseded || survey.deployed.contains(build);
-                progress.copying.insert(namespace.into(), self.copy(store.clone(), build.clone(), is_needed));
+                let copy = self.copy(store.clone(), build.clone(), is_needed);
+                self.copying.insert(namespace.into(), AbortOnDropHandle::new(copy));
             }
-            progress.missing.insert(key, missing);
+            self.missing.insert(key, missing);
         }
-        let (me, is_first) = (self.me, !progress.is_running);
-        let _ = spawn_blocking(move || name_builds(&store, &survey, me, is_first)).await;
+        let is_first = !self.is_running;
+        blocking(move || name_builds(&store, &survey, me, is_first)).await
     }
 
     /// Copies a build if it is needed, or if a recent revision names it.
     fn copy(&self, store: Images, build: ImageBuild, is_needed: bool) -> JoinHandle<()> {
-        let (retention, fetch) = (self.retention.clone(), self.fetch.in_namespace(store.namespace()));
+        let (retention, fetch) = (self.store.retention.clone(), self.store.fetch.in_namespace(store.namespace()));
         background::spawn(async move {
             let (namespace, image) = (store.namespace(), build.name.clone());
             if (is_needed || retention.earlier(namespace).await.is_ok_and(|earlier| earlier.contains(&build)))

@@ -5,13 +5,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_driver::handle::Handle;
 use rialto_node_images::{Freed, ImageError, Images};
+use rialto_node_runner::{Failure, Name};
 use rialto_protocol::view::{ImageBuild, ImageUses, RevisionImages};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, MissedTickBehavior};
-use tokio_util::sync::CancellationToken;
+
+use super::image_stores::Store;
+use crate::peer::context::Context;
 
 /// Interval between checks for low disk space.
 const RELIEVE_EVERY: Duration = Duration::from_secs(60);
@@ -75,45 +78,34 @@ impl ImageRetention {
         };
         spawn_blocking(collect).await.map_err(io::Error::other)?
     }
+}
 
-    /// Periodically evicts images while disk space is low.
-    pub async fn relieve(self, store: Images, closing: CancellationToken) {
-        let (this, store) = (&self, &store);
-        every(RELIEVE_EVERY, closing, || async move {
-            if !store.is_short_of(0)? {
-                return Ok(Freed::default());
-            }
-            let freed = this.collect(store, RELIEVE_EVERY, None).await?;
-            let store = store.clone();
-            spawn_blocking(move || store.relieve(0)).await.map_err(io::Error::other)??;
-            Ok(freed)
-        })
-        .await;
-    }
-
-    /// Periodically deletes superseded builds, and evicts registry images that were unused for `keep`.
-    pub async fn collect_periodically(self, store: Images, keep: Duration, closing: CancellationToken) {
+/// Both workers pause before their first round, because tasks from before a restart may be about to use their images.
+pub fn start(cx: &Context, store: &Store) {
+    cx.every(Name::ImageEviction, RELIEVE_EVERY, store.clone(), |_, store| Box::pin(relieve(store).map(report)));
+    if let Some(keep) = store.keep {
         let period = keep.clamp(Duration::from_secs(1), COLLECT_EVERY);
-        every(period, closing, || self.collect(&store, period, Some(keep))).await;
+        cx.every(Name::ImageRetention, period, (store.clone(), period), |_, (store, period)| {
+            Box::pin(store.retention.collect(&store.images, *period, store.keep).map(report))
+        });
     }
 }
 
-/// Runs image maintenance periodically until the peer shuts down.
-async fn every<F>(period: Duration, closing: CancellationToken, work: impl Fn() -> F)
-where
-    F: Future<Output = Result<Freed, ImageError>>,
-{
-    // Delay the first run: tasks from before a restart may be about to use their images again.
-    let mut ticks = tokio::time::interval_at(Instant::now() + period, period);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while closing.run_until_cancelled(ticks.tick()).await.is_some() {
-        match work().await {
-            Ok(freed) => {
-                freed.images.iter().for_each(|image| tracing::info!(image = image.name, "evicted unused image"))
-            }
-            Err(error) => tracing::warn!(%error, "cannot evict unused images"),
-        }
+/// Evicts images if disk space is low.
+async fn relieve(store: &Store) -> Result<Freed, ImageError> {
+    if !store.images.is_short_of(0)? {
+        return Ok(Freed::default());
     }
+    let freed = store.retention.collect(&store.images, RELIEVE_EVERY, None).await?;
+    let images = store.images.clone();
+    spawn_blocking(move || images.relieve(0)).await.map_err(io::Error::other)??;
+    Ok(freed)
+}
+
+fn report(freed: Result<Freed, ImageError>) -> Result<(), Failure> {
+    let freed = freed.map_err(|error| format!("cannot evict unused images: {error}"))?;
+    freed.images.iter().for_each(|image| tracing::info!(image = image.name, "evicted unused image"));
+    Ok(())
 }
 
 fn shutting_down() -> io::Error {

@@ -4,92 +4,75 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_node_base::background::{self, spawn_blocking};
-use rialto_node_driver::handle::Handle;
-use rialto_node_images::{Fetch, Images};
-use rialto_protocol::base::ids::PeerId;
-use tokio_util::sync::CancellationToken;
+use rialto_node_images::Images;
+use rialto_node_runner::{Failure, Name, succeeded};
 
-use super::image_copies::Copier;
-use super::image_retention::ImageRetention;
-use super::{image_repair, shipped, short_names};
-use crate::peer::adapters::images::{FetchByMesh, announce};
+use super::image_retention::{self, ImageRetention};
+use super::{image_copies, image_repair, shipped, short_names};
+use crate::peer::adapters::images::{Announcer, FetchByMesh};
+use crate::peer::context::{Context, OrClosed, blocking};
 
-/// The dependencies of the background work.
-pub struct ImageStores {
-    /// The store of the default namespace.
+/// An image store, with what its workers need.
+#[derive(Clone)]
+pub struct Store {
     pub images: Images,
-    pub me: PeerId,
-    /// The machine's name.
-    pub machine: String,
-    pub handle: Handle,
     pub fetch: Arc<FetchByMesh>,
     pub retention: ImageRetention,
     /// How long an unused image is kept.
     pub keep: Option<Duration>,
-    pub closing: CancellationToken,
 }
 
-impl ImageStores {
-    /// Runs until the peer shuts down.
-    pub async fn run(self) {
-        let (images, handle, closing) = (self.images.clone(), self.handle.clone(), self.closing.clone());
-        background::spawn(short_names::run(images, self.me, handle, self.fetch.clone(), closing));
-        let (images, machine, handle) = (self.images.clone(), self.machine.clone(), self.handle.clone());
-        let keeper = shipped::Keeper { images, me: self.me, machine, handle, fetch: self.fetch.clone() };
-        background::spawn(self.closing.clone().run_until_cancelled_owned(keeper.run()));
-        let (images, handle, retention) = (self.images.clone(), self.handle.clone(), self.retention.clone());
-        let copier = Copier { images, me: self.me, handle, fetch: self.fetch.clone(), retention };
-        background::spawn(self.closing.clone().run_until_cancelled_owned(copier.run()));
-        self.serve(&self.images);
-        self.closing.run_until_cancelled(self.serve_others()).await;
-    }
+/// `store` is that of the default namespace.
+pub fn start(cx: &Context, store: Store) {
+    short_names::start(cx, store.clone());
+    shipped::start(cx, store.clone());
+    image_copies::start(cx, store.clone());
+    serve(cx, store.clone());
+    cx.supervise(Name::ImageStores, (store, BTreeSet::new()), |cx, (store, served)| {
+        Box::pin(serve_others(cx, store, served))
+    });
+}
 
-    async fn serve_others(&self) -> Option<()> {
-        let mut others = self.images.watch_others();
-        let mut served = BTreeSet::new();
-        loop {
-            // This includes a change to a namespace.
-            let everything = self.handle.cluster_change();
-            let stores: Vec<Images> = others.borrow_and_update().values().cloned().collect();
-            self.empty_removed(stores.clone()).await?;
-            stores
-                .iter()
-                .filter(|store| served.insert(store.namespace().to_owned()))
-                .for_each(|store| self.serve(store));
-            tokio::select! {
-                opened = others.changed() => opened.ok()?,
-                is_running = everything, if !stores.is_empty() => is_running.then_some(())?,
+/// `served` has the namespaces whose workers have started. They outlive a restart of this one.
+async fn serve_others(cx: &Context, default: &Store, served: &mut BTreeSet<String>) -> Result<(), Failure> {
+    let mut others = default.images.watch_others();
+    loop {
+        // This includes a change to a namespace.
+        let everything = cx.handle.cluster_change();
+        let stores: Vec<Images> = others.borrow_and_update().values().cloned().collect();
+        empty_removed(cx, stores.clone()).await?;
+        for images in &stores {
+            if served.insert(images.namespace().to_owned()) {
+                serve(cx, Store { images: images.clone(), ..default.clone() });
             }
         }
-    }
-
-    fn serve(&self, store: &Images) {
-        let Self { machine, handle, closing, .. } = self;
-        let fetch = self.fetch.in_namespace(store.namespace());
-        store.coordinate_with(self.fetch.clone());
-        background::spawn(announce(store.clone(), machine.clone(), handle.clone()));
-        background::spawn(image_repair::run(store.clone(), machine.clone(), handle.clone(), fetch, closing.clone()));
-        background::spawn(self.retention.clone().relieve(store.clone(), closing.clone()));
-        if let Some(keep) = self.keep {
-            background::spawn(self.retention.clone().collect_periodically(store.clone(), keep, closing.clone()));
+        succeeded();
+        tokio::select! {
+            opened = others.changed() => opened.or_closed()?,
+            is_running = everything, if !stores.is_empty() => is_running.or_closed()?,
         }
     }
+}
 
-    /// Removes the images of namespaces that have been removed, even if their name is in use again.
-    async fn empty_removed(&self, stores: Vec<Images>) -> Option<()> {
-        let current = self.handle.read(move |brain, now| {
-            let view = brain.view(now);
-            stores.into_iter().map(|store| (view.incarnation_of(store.namespace()), store)).collect::<Vec<_>>()
-        });
-        let current = current.await?;
-        let update = move || {
-            for (incarnation, store) in current {
-                if let Err(error) = store.set_incarnation(incarnation) {
-                    tracing::warn!(namespace = store.namespace(), %error, "cannot update an image store");
-                }
+fn serve(cx: &Context, store: Store) {
+    store.images.coordinate_with(store.fetch.clone());
+    image_repair::start(cx, &store);
+    image_retention::start(cx, &store);
+    cx.lasting().start(Name::ImageRecords, move |cx| Announcer { cx, images: store.images.clone() });
+}
+
+/// Removes the images of namespaces that have been removed, even if their name is in use again.
+async fn empty_removed(cx: &Context, stores: Vec<Images>) -> Result<(), Failure> {
+    let current = cx.read(|view| {
+        stores.into_iter().map(|store| (view.incarnation_of(store.namespace()), store)).collect::<Vec<_>>()
+    });
+    let current = current.await?;
+    let update = move || {
+        for (incarnation, store) in current {
+            if let Err(error) = store.set_incarnation(incarnation) {
+                tracing::warn!(namespace = store.namespace(), %error, "cannot update an image store");
             }
-        };
-        spawn_blocking(update).await.ok()
-    }
+        }
+    };
+    blocking(update).await
 }

@@ -4,10 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use rialto_locks::KeySpace;
+use rialto_node_runner::{Failure, succeeded};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::sleep;
 
 use super::locks::{IN_NAMESPACE, Locks};
+use crate::peer::context::OrClosed;
 
 /// The interval at which the leader looks for the key spaces of removed namespaces.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
@@ -29,9 +31,11 @@ pub(super) async fn read_preamble(stream: &mut (impl AsyncRead + Unpin)) -> io::
 
 impl Locks {
     /// Deletes the key spaces of removed namespaces while this peer leads the group.
-    pub(super) async fn sweep_key_spaces(self) {
+    pub(super) async fn sweep_key_spaces(&self) -> Result<(), Failure> {
         let mut status = self.group.changes();
-        while status.wait_for(|status| status.leader != 0 && status.leader == status.node).await.is_ok() {
+        loop {
+            succeeded();
+            status.wait_for(|status| status.leader != 0 && status.leader == status.node).await.or_closed()?;
             for space in self.removed_key_spaces().await.unwrap_or_default() {
                 if let Err(error) = self.group.remove_key_space(space.clone()).await {
                     tracing::debug!(%error, "cannot delete the keys of a removed namespace; retrying");

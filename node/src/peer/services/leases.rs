@@ -11,22 +11,24 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rialto_locks::KeySpace;
 use rialto_node_api::key_space_of;
-use rialto_node_base::background;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::ports::Leases;
 use rialto_node_executor::deadlines::Deadlines;
+use rialto_node_runner::{Failure, Name, joined, succeeded};
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::lease::{LeaseAction, LeaseRenewer, LockRequest, LockResponse, Need};
 use rialto_protocol::permits::PermitRequest;
 use rialto_protocol::rights::RightsRequest;
 use tokio::sync::{OnceCell, mpsc};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::locks::Locks;
+use crate::peer::context::{Context, OrClosed};
 
 /// Timeout for revoking leases at shutdown. Leases that remain expire by themselves.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -83,67 +85,78 @@ impl LeaseManager {
         }
     }
 
-    /// Executes commands until `closing` is cancelled. Leases stay valid after that, so a restarted peer can renew
-    /// them. Without a lock group replica, every request fails.
-    pub async fn run(
-        self,
-        Commands(mut commands): Commands,
-        locks: Option<Locks>,
-        deadlines: Deadlines,
-        events: mpsc::Sender<Event>,
-        closing: CancellationToken,
-    ) {
-        let mut kept: HashMap<ClaimId, CancellationToken> = HashMap::new();
-        while let Some(Some(command)) = closing.run_until_cancelled(commands.recv()).await {
-            match command {
-                Command::Acquire(claim, need) => {
-                    let released = CancellationToken::new();
-                    kept.insert(claim, released.clone());
-                    let kept = LeaseRunner {
-                        claim,
-                        namespace: need.namespace().to_owned(),
-                        space: OnceCell::new(),
-                        locks: locks.clone(),
-                        deadlines: deadlines.clone(),
-                        events: events.clone(),
+    /// Executes commands until the peer closes. Leases stay valid after that, so a restarted peer can renew them.
+    /// Without a lock group replica, every request fails.
+    pub fn start(&self, cx: &Context, Commands(commands): Commands, locks: Option<Locks>, deadlines: Deadlines) {
+        let keepers = self.keepers.clone();
+        let dispatcher = Dispatcher { commands, locks, deadlines, keepers, kept: HashMap::new(), jobs: JoinSet::new() };
+        cx.supervise(Name::Leases, dispatcher, |cx, dispatcher| Box::pin(dispatcher.run(cx)));
+    }
+}
+
+/// Starts a job for each command. The jobs run on while the worker restarts, so no renewal or response is lost.
+struct Dispatcher {
+    commands: mpsc::UnboundedReceiver<Command>,
+    locks: Option<Locks>,
+    deadlines: Deadlines,
+    keepers: TaskTracker,
+    /// Cancelling a token releases the claim's lease.
+    kept: HashMap<ClaimId, CancellationToken>,
+    jobs: JoinSet<()>,
+}
+
+impl Dispatcher {
+    async fn run(&mut self, cx: &Context) -> Result<(), Failure> {
+        loop {
+            succeeded();
+            tokio::select! {
+                command = self.commands.recv() => self.execute(command.or_closed()?, cx.events.clone()),
+                Some(ended) = self.jobs.join_next() => joined(ended)?,
+            }
+        }
+    }
+
+    fn execute(&mut self, command: Command, events: mpsc::Sender<Event>) {
+        let locks = self.locks.clone();
+        match command {
+            Command::Acquire(claim, need) => {
+                let released = CancellationToken::new();
+                self.kept.insert(claim, released.clone());
+                let namespace = need.namespace().to_owned();
+                let deadlines = self.deadlines.clone();
+                let runner = LeaseRunner { claim, namespace, space: OnceCell::new(), locks, deadlines, events };
+                self.jobs.spawn(self.keepers.track_future(runner.keep(LeaseRenewer::new(&claim, need), released)));
+            }
+            Command::Rights(request) => {
+                let namespace = request.namespace.clone();
+                self.jobs.spawn(async move {
+                    let result = match locks {
+                        Some(locks) => locks.rights_request(request).await,
+                        None => Err("this peer's replica has failed".into()),
                     };
-                    let closing = closing.clone();
-                    self.keepers.spawn(async move {
-                        let keeper = LeaseRenewer::new(&claim, need);
-                        closing.run_until_cancelled(kept.keep(keeper, released)).await;
-                    });
-                }
-                Command::Rights(request) => {
-                    let (locks, events, namespace) = (locks.clone(), events.clone(), request.namespace.clone());
-                    background::spawn(async move {
-                        let result = match locks {
-                            Some(locks) => locks.rights_request(request).await,
-                            None => Err("this peer's replica has failed".into()),
-                        };
-                        if let Err(error) = &result {
-                            tracing::debug!(namespace, error, "cannot settle the rights under a hard limit");
-                        }
-                        // Sending fails only during shutdown.
-                        let _ = events.send(Event::Rights { namespace, result }).await;
-                    });
-                }
-                Command::Permits(request) => {
-                    let (locks, events, name) = (locks.clone(), events.clone(), request.name.clone());
-                    background::spawn(async move {
-                        let result = match locks {
-                            Some(locks) => locks.permit_request(request).await,
-                            None => Err("this peer's replica has failed".into()),
-                        };
-                        if let Err(error) = &result {
-                            tracing::debug!(name, error, "cannot obtain the permits under a disruption budget");
-                        }
-                        // Sending fails only during shutdown.
-                        let _ = events.send(Event::Permits { name, result }).await;
-                    });
-                }
-                Command::Release(claim) => {
-                    kept.remove(&claim).inspect(CancellationToken::cancel);
-                }
+                    if let Err(error) = &result {
+                        tracing::debug!(namespace, error, "cannot settle the rights under a hard limit");
+                    }
+                    // Sending fails only during shutdown.
+                    let _ = events.send(Event::Rights { namespace, result }).await;
+                });
+            }
+            Command::Permits(request) => {
+                let name = request.name.clone();
+                self.jobs.spawn(async move {
+                    let result = match locks {
+                        Some(locks) => locks.permit_request(request).await,
+                        None => Err("this peer's replica has failed".into()),
+                    };
+                    if let Err(error) = &result {
+                        tracing::debug!(name, error, "cannot obtain the permits under a disruption budget");
+                    }
+                    // Sending fails only during shutdown.
+                    let _ = events.send(Event::Permits { name, result }).await;
+                });
+            }
+            Command::Release(claim) => {
+                self.kept.remove(&claim).inspect(CancellationToken::cancel);
             }
         }
     }
@@ -204,5 +217,41 @@ async fn answered(asking: &mut Option<BoxFuture<'_, Result<LockResponse, String>
     match asking {
         Some(asking) => asking.await,
         None => pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rialto_protocol::lease::LeaseReport;
+    use rialto_protocol::model::singleton::Guard;
+
+    use super::*;
+    use crate::peer::context::tests::{context, restart};
+
+    #[tokio::test(start_paused = true)]
+    async fn leases_report_and_can_be_released_after_a_restart() {
+        let (cx, _, mut events) = context();
+        let (leases, commands) = LeaseManager::new();
+        leases.start(&cx, commands, None, Deadlines::default());
+        let need = Need {
+            guard: Guard::Once,
+            name: "default/a/b".into(),
+            run: "1".into(),
+            floor: None,
+            holder: "a".into(),
+            fence: None,
+        };
+        leases.acquire(ClaimId([1; 16]), need.clone());
+        leases.acquire(ClaimId([2; 16]), need);
+        for held in [2, 1] {
+            restart(Name::Leases).await;
+            assert_eq!(leases.keepers.len(), held);
+            let Ok(Event::Lease { claim, word: LeaseReport::Waits(_) }) = events.try_recv() else {
+                panic!("a report is lost")
+            };
+            leases.release(claim);
+        }
+        leases.wait_for_revocations(&cx.handle).await;
+        assert!(leases.keepers.is_empty());
     }
 }

@@ -10,14 +10,15 @@ use std::time::Duration;
 use futures::future::join_all;
 use rialto_locks::node_id;
 use rialto_locks::replica::Integrity;
-use rialto_node_base::background;
 use rialto_node_mesh::PeerStream;
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::base::ids::PeerId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
 use super::locks::{ETCD_ADDRESS, Locks, REQUEST_TIMEOUT};
-use crate::peer::warnings::{Warnings, warn};
+use crate::peer::context::{Context, OrClosed};
+use crate::peer::warnings;
 
 /// The interval between queries for the members' etcd addresses, which change only when a peer restarts.
 const QUERY_INTERVAL: Duration = Duration::from_secs(15);
@@ -25,6 +26,9 @@ const QUERY_INTERVAL: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum length of an address in text form.
 const ADDRESS_BYTES_MAX: u64 = 128;
+/// The replica does not restart in place, because its memory may no longer agree with its log.
+const REPLICA_PANICKED: &str = "this peer's lock group replica has stopped after a panic, so it serves no locks or \
+                                leases; restart rialtod, and report this bug with the peer's log";
 
 /// Where the members serve the etcd API.
 #[derive(Default)]
@@ -48,25 +52,28 @@ impl ClientUrls {
 
 impl Locks {
     /// Starts the background tasks. `etcd` is the address of this peer's etcd listener.
-    pub fn monitor(&self, etcd: Option<SocketAddr>, warnings: Warnings) {
+    pub fn monitor(&self, cx: &Context, etcd: Option<SocketAddr>) {
         if let Some(etcd) = etcd {
             // This is the only place that sets it.
             let _ = self.client_urls().own.set(etcd);
         }
-        background::spawn(self.closing.clone().run_until_cancelled_owned(self.clone().track_client_urls()));
-        background::spawn(self.clone().warn_of_divergence(warnings));
+        cx.supervise(Name::LockUrls, self.clone(), |_, locks| Box::pin(locks.track_client_urls()));
+        cx.supervise(Name::LockIntegrity, (self.clone(), None), |cx, (locks, shown)| {
+            Box::pin(locks.warn_of_faults(cx, shown))
+        });
     }
 
-    async fn track_client_urls(self) {
+    async fn track_client_urls(&self) -> Result<(), Failure> {
         let mut status = self.group.changes();
         loop {
+            succeeded();
             let known = status.borrow_and_update().clone();
             let members = [known.voters.as_slice(), known.learners.as_slice()].concat();
             let is_complete = members.is_empty() || self.learn_client_urls(&members).await;
             let changed = status.wait_for(|now| (&now.voters, &now.learners) != (&known.voters, &known.learners));
             tokio::select! {
                 () = sleep(if is_complete { QUERY_INTERVAL } else { RETRY_INTERVAL }), if !members.is_empty() => {}
-                has_stopped = async { changed.await.is_err() } => if has_stopped { return },
+                is_running = async { changed.await.is_ok() } => is_running.or_closed()?,
             }
         }
     }
@@ -117,21 +124,18 @@ impl Locks {
         }
     }
 
-    /// Keeps the warning about this replica's store up to date, until the replica stops.
-    async fn warn_of_divergence(self, warnings: Warnings) {
+    /// Keeps the warning about this replica up to date.
+    async fn warn_of_faults(&self, cx: &Context, shown: &mut Option<String>) -> Result<(), Failure> {
         let mut integrity = self.group.integrity();
-        let mut shown = None;
-        loop {
-            let current = warning(*integrity.borrow_and_update());
-            if current != shown {
-                warnings.lock().unwrap_or_else(PoisonError::into_inner).retain(|one| Some(one.as_str()) != shown);
-                current.inspect(|sentence| warn(&warnings, (*sentence).into()));
-                shown = current;
-            }
-            if integrity.changed().await.is_err() {
-                return;
-            }
+        integrity.mark_changed();
+        while integrity.changed().await.is_ok() {
+            warnings::replace(&cx.warnings, shown, warning(*integrity.borrow_and_update()).map(String::from));
+            succeeded();
         }
+        if !self.closing.is_cancelled() {
+            warnings::replace(&cx.warnings, shown, Some(REPLICA_PANICKED.into()));
+        }
+        Ok(())
     }
 }
 

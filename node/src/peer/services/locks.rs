@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
-use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -17,6 +16,7 @@ use rialto_node_base::background;
 use rialto_node_base::identity::random;
 use rialto_node_driver::handle::Handle;
 use rialto_node_mesh::{Mesh, PeerStream};
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::event::Request;
 use rialto_protocol::model::Machine;
@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::key_spaces::{preamble, read_preamble};
 use super::lock_monitor::ClientUrls;
+use crate::peer::context::{Context, OrClosed};
 
 /// Maximum number of messages queued for one peer. Excess messages are dropped and later resent.
 const QUEUE_MAX: usize = 512;
@@ -168,13 +169,8 @@ impl Wire {
 
 impl Locks {
     /// Starts this peer's replica.
-    pub fn start(
-        (me, cluster): (PeerId, ClusterId),
-        folder: &Path,
-        mesh: Mesh,
-        handle: Handle,
-        closing: CancellationToken,
-    ) -> Result<Self, LogError> {
+    pub fn start(cx: &Context, cluster: ClusterId, mesh: Mesh) -> Result<Self, LogError> {
+        let Context { me, data, handle, closing, .. } = cx.clone();
         let directory = Arc::new(Directory::default());
         directory.learn(me, None);
         let wire = Arc::new(Wire {
@@ -186,14 +182,13 @@ impl Locks {
         let seed = random().map(u64::from_be_bytes).map_err(|error| LogError::Damaged(error.to_string()))?;
         let mut first = [0; 8];
         first.copy_from_slice(&cluster.0[..8]);
-        let settings =
-            Settings { node: node_id(&me.0), cluster: u64::from_be_bytes(first), folder: folder.to_owned(), seed };
+        let settings = Settings { node: node_id(&me.0), cluster: u64::from_be_bytes(first), folder: data, seed };
         let group = start(settings, Arc::new(Carrier(wire.clone())), closing.clone())?;
         // This is the only place that sets it.
         let _ = wire.group.set(group.clone());
         let locks = Self { group, mesh, handle, directory, closing };
-        background::spawn(locks.clone().report_membership());
-        background::spawn(locks.closing.clone().run_until_cancelled_owned(locks.clone().sweep_key_spaces()));
+        cx.supervise(Name::LockMembers, locks.clone(), |_, locks| Box::pin(locks.report_membership()));
+        cx.supervise(Name::KeySpaces, locks.clone(), |_, locks| Box::pin(locks.sweep_key_spaces()));
         Ok(locks)
     }
 
@@ -355,22 +350,22 @@ impl Locks {
     }
 
     /// Reports the machines' liveness to the replica while it is part of the group.
-    async fn report_membership(self) {
+    async fn report_membership(&self) -> Result<(), Failure> {
         let mut since: HashMap<u64, (bool, Instant)> = HashMap::new();
         let mut changes = self.group.changes();
         loop {
+            succeeded();
             let takes_part = !changes.borrow_and_update().voters.is_empty();
             tokio::select! {
                 () = sleep(MEMBERSHIP_INTERVAL), if takes_part => {}
-                changed = changes.changed(), if !takes_part => if changed.is_err() { return },
-                () = self.closing.cancelled() => return,
+                changed = changes.changed(), if !takes_part => changed.or_closed()?,
             }
             let machines_changed = self.handle.cluster_change();
             let read = self.handle.watch(|brain, now| {
                 let view = brain.view(now);
                 (view.machines(), view.pooled_machines(), now.wall)
             });
-            let Some((rows, pooled, wall)) = read.await else { return };
+            let (rows, pooled, wall) = read.await.or_closed()?;
             let now = Instant::now();
             let removed: BTreeSet<PeerId> =
                 rows.iter().filter(|row| row.state == "left").filter_map(|row| PeerId::from_hex(&row.id)).collect();

@@ -1,4 +1,4 @@
-//! Background tasks that run for as long as the peer does.
+//! The workers that run for as long as the peer does. Each has a row in [`rialto_node_runner::Name`].
 //!
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
 //! - `usage_monitor` reports the CPU and memory use of tasks, and `disk_monitor` the use under disk limits.

@@ -3,18 +3,17 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use rialto_node_base::background;
 use rialto_node_mesh as mesh;
 use rialto_node_mesh::Mesh;
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::place::{PlaceFact, PlaceSettings, Proof, Segment, is_private};
-use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, sleep};
-use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::machine::{self, Prefix};
+use crate::peer::context::Context;
 
 /// Interval between checks of the machine's interfaces.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -23,47 +22,58 @@ const CALLERS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns once the brain has the first report, and then follows the changes. Call it before the machine is described:
 /// the brain recognises an upgraded machine by a description from an earlier run.
-pub async fn start(
-    config: &Config,
-    settings: PlaceSettings,
-    mesh: &Mesh,
-    inputs: mpsc::Sender<Input>,
-    closing: &CancellationToken,
-) {
+pub async fn start(cx: &Context, config: &Config, settings: PlaceSettings, mesh: &Mesh) -> Result<(), Failure> {
     let listen = SocketAddr::new(config.listen.ip(), mesh.listening().first().unwrap_or(&config.listen).port());
     let advertised: Vec<IpAddr> = config.advertise.iter().map(|advertised| advertised.ip).collect();
-    let configured = move |segments: &[Segment]| {
-        let (settings, segments, has_loopback) = (settings.clone(), segments.into(), listen.ip().is_unspecified());
-        Input::Place(Box::new(PlaceFact::Configured { settings, segments, port: listen.port(), has_loopback }))
-    };
-    let mut reported = segments(machine::prefixes(), listen, &advertised, &[]);
-    let _ = inputs.send(configured(&reported)).await;
-    // The queue holds one input, so a free slot shows that the brain has taken it.
-    drop(inputs.reserve().await);
+    let mut place = Place { mesh: mesh.clone(), settings, listen, advertised, reported: None };
+    place.report_segments(cx).await?;
+    cx.flush().await?;
+    cx.supervise(Name::Place, place, |cx, place| Box::pin(place.follow(cx)));
+    Ok(())
+}
 
-    let mut callers = mesh.direct_callers();
-    callers.mark_changed();
-    let follow = async move {
+struct Place {
+    mesh: Mesh,
+    settings: PlaceSettings,
+    listen: SocketAddr,
+    advertised: Vec<IpAddr>,
+    reported: Option<Vec<Segment>>,
+}
+
+impl Place {
+    async fn follow(&mut self, cx: &Context) -> Result<(), Failure> {
+        let mut callers = self.mesh.direct_callers();
+        callers.mark_changed();
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = checks.tick() => {
-                    let current = segments(machine::prefixes(), listen, &advertised, &reported);
-                    if current != reported {
-                        reported = current;
-                        let _ = inputs.send(configured(&reported)).await;
-                    }
-                }
+                _ = checks.tick() => self.report_segments(cx).await?,
                 Ok(()) = callers.changed() => {
                     let called = PlaceFact::Called(callers.borrow_and_update().clone());
-                    let _ = inputs.send(Input::Place(Box::new(called))).await;
+                    cx.send(Input::Place(Box::new(called))).await?;
                     sleep(CALLERS_INTERVAL).await;
                 }
             }
+            succeeded();
         }
-    };
-    background::spawn(closing.clone().run_until_cancelled_owned(follow));
+    }
+
+    async fn report_segments(&mut self, cx: &Context) -> Result<(), Failure> {
+        let Self { settings, listen, advertised, reported, .. } = self;
+        let current = segments(machine::prefixes(), *listen, advertised, reported.as_deref().unwrap_or_default());
+        if reported.as_ref() != Some(&current) {
+            let fact = PlaceFact::Configured {
+                settings: settings.clone(),
+                segments: current.clone(),
+                port: listen.port(),
+                has_loopback: listen.ip().is_unspecified(),
+            };
+            cx.send(Input::Place(Box::new(fact))).await?;
+            *reported = Some(current);
+        }
+        Ok(())
+    }
 }
 
 /// Tells the mesh what an inviter must know in order to refuse this machine while older peers remain.

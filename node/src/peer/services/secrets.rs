@@ -3,6 +3,7 @@
 //! It encrypts the secrets that users set, decrypts those that local tasks need, and seals the cluster key to other
 //! members when this peer is responsible for that. It never stores plaintext.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -13,6 +14,7 @@ use rialto_node_base::sealing::{SealError, SecretKey};
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor::Unseal;
 use rialto_node_images::{Login, Logins};
+use rialto_node_runner::{Failure, Next, Worker};
 use rialto_protocol::api::LoginBody;
 use rialto_protocol::base::ids::KeyId;
 use rialto_protocol::effect::RequestError;
@@ -20,10 +22,8 @@ use rialto_protocol::event::Request;
 use rialto_protocol::model::access::Scope;
 use rialto_protocol::model::secret::{KeyMaintenance, Seal, Sealed, Secret, login_name};
 use rialto_protocol::model::tls::RootName;
-use tokio_util::sync::CancellationToken;
 
-/// Retry delay after key maintenance fails.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+use crate::peer::context::OrClosed;
 
 /// Changes are batched for this long before they are checked.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
@@ -136,42 +136,6 @@ impl SecretManager {
         Ok(self.open_key(key.as_ref())?.unseal(name, &sealed)?)
     }
 
-    /// Distributes and rotates keys when this peer is responsible, until the peer shuts down.
-    pub async fn keep(self: std::sync::Arc<Self>, closing: CancellationToken) {
-        let mut changes = self.handle.changes();
-        loop {
-            let duty = self.handle.read(|brain, now| brain.view(now).secret_duty()).await;
-            let failed = match duty {
-                None => return,
-                Some(duty) if duty.is_none() => false,
-                Some(duty) => match self.serve(duty).await {
-                    Ok(()) => false,
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot distribute or rotate the secret key; retrying");
-                        true
-                    }
-                },
-            };
-            let again = async {
-                match failed {
-                    true => tokio::time::sleep(RETRY_INTERVAL).await,
-                    false => {
-                        drop(changes.changed().await);
-                        // Few changes concern secrets, so batch them.
-                        tokio::time::sleep(BATCH_DELAY).await;
-                    }
-                }
-            };
-            tokio::select! {
-                () = again => {}
-                () = closing.cancelled() => return,
-            }
-            if changes.has_changed().is_err() {
-                return;
-            }
-        }
-    }
-
     async fn serve(&self, duty: KeyMaintenance) -> Result<(), SecretError> {
         if let Some(readers) = duty.new_key {
             self.new_key(&readers).await?;
@@ -195,6 +159,30 @@ impl SecretManager {
         let sealed = Some(key.seal(&secret.name, &text)?);
         self.handle.request(Request::Secret { secret: Secret { key: id, sealed, ..secret }, anew: true }).await?;
         Ok(())
+    }
+}
+
+/// Distributes and rotates keys when this peer is responsible.
+pub struct KeyKeeper(pub Arc<SecretManager>);
+
+impl Worker for KeyKeeper {
+    fn changes(&self) -> BoxFuture<'static, bool> {
+        let mut changes = self.0.handle.changes();
+        changes.mark_unchanged();
+        Box::pin(async move {
+            let is_running = changes.changed().await.is_ok();
+            // Few changes concern secrets, so batch them.
+            tokio::time::sleep(BATCH_DELAY).await;
+            is_running
+        })
+    }
+
+    async fn step(&mut self) -> Result<Next, Failure> {
+        let duty = self.0.handle.read(|brain, now| brain.view(now).secret_duty()).await.or_closed()?;
+        if !duty.is_none() {
+            self.0.serve(duty).await.map_err(|error| format!("cannot distribute or rotate the secret key: {error}"))?;
+        }
+        Ok(Next::OnChange)
     }
 }
 

@@ -4,44 +4,47 @@
 //! machine bids for such a task, so this service retries the registry until one machine has the image.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_node_driver::handle::Handle;
-use rialto_node_images::{Fetch, Images};
+use rialto_node_images::Fetch;
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::app::registry_of;
 use rialto_protocol::model::{PullPolicy, ServiceSpec};
 use rialto_protocol::view::View;
-use tokio_util::sync::CancellationToken;
+
+use super::image_stores::Store;
+use crate::peer::context::{Context, OrClosed};
 
 /// The interval between checks. The registry's back-off applies in addition.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The number of peers that pull, in case one of them stores no images or cannot reach the registry.
 const PULLERS: usize = 3;
 
-/// Runs until the peer shuts down.
-pub async fn run(images: Images, me: PeerId, handle: Handle, fetch: Arc<dyn Fetch>, closing: CancellationToken) {
-    let mut changes = handle.changes();
-    let work = async {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            changes.borrow_and_update();
-            let Some(names) = handle.read(move |brain, now| missing(&brain.view(now), me)).await else { return };
-            for (namespace, name) in &names {
-                let pull = async {
-                    images.in_namespace(namespace)?.pull_short_name(name, &*fetch.in_namespace(namespace)).await
-                };
-                if let Err(error) = pull.await {
-                    tracing::debug!(image = name.as_str(), %error, "cannot pull an image that no machine has");
-                }
-            }
-            if names.is_empty() && changes.changed().await.is_err() {
-                return;
+/// `store` is that of the default namespace.
+pub fn start(cx: &Context, store: Store) {
+    cx.supervise(Name::ShortNames, store, |cx, store| Box::pin(run(cx, store)));
+}
+
+async fn run(cx: &Context, Store { images, fetch, .. }: &Store) -> Result<(), Failure> {
+    let me = cx.me;
+    let mut changes = cx.handle.changes();
+    loop {
+        succeeded();
+        tokio::time::sleep(INTERVAL).await;
+        changes.borrow_and_update();
+        let names = cx.read(move |view| missing(&view, me)).await?;
+        for (namespace, name) in &names {
+            let pull =
+                async { images.in_namespace(namespace)?.pull_short_name(name, &*fetch.in_namespace(namespace)).await };
+            if let Err(error) = pull.await {
+                tracing::debug!(image = name.as_str(), %error, "cannot pull an image that no machine has");
             }
         }
-    };
-    closing.run_until_cancelled(work).await;
+        if names.is_empty() {
+            changes.changed().await.or_closed()?;
+        }
+    }
 }
 
 /// Returns the short names that this peer should pull, each with its namespace.

@@ -4,20 +4,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_node_base::background::spawn_blocking;
-use rialto_node_driver::handle::Handle;
 use rialto_node_driver::updates::Scope;
 use rialto_node_executor::Sessions;
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::view::AppHosts;
 use tokio::time::sleep;
 
+use crate::peer::context::{Context, OrClosed, blocking};
+
 /// The minimum interval between updates. Many tasks may start at once.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs until the brain stops.
-pub async fn run(sessions: Sessions, handle: Handle) {
-    let mut changes = handle.changes();
+pub fn start(cx: &Context, sessions: Sessions) {
+    cx.lasting().supervise(Name::SiblingHosts, sessions, |cx, sessions| Box::pin(run(cx, sessions)));
+}
+
+async fn run(cx: &Context, sessions: &Sessions) -> Result<(), Failure> {
+    let mut changes = cx.handle.changes();
     let mut last_count = changes.borrow_and_update().count();
     let mut scope = Scope::Everything;
     let mut apps: BTreeMap<String, AppHosts> = BTreeMap::new();
@@ -26,21 +30,16 @@ pub async fn run(sessions: Sessions, handle: Handle) {
             Scope::Everything => None,
             Scope::Apps(names) => Some(names.clone()),
         };
-        let Some(changed) = handle.watch(move |brain, now| brain.view(now).app_hosts(only.as_ref())).await else {
-            return;
-        };
+        let changed = cx.watch(move |view| view.app_hosts(only.as_ref())).await?;
         if !apps.iter().filter(|(app, _)| scope.holds(app)).eq(changed.iter()) {
             apps.retain(|app, _| !scope.holds(app));
             apps.extend(changed);
             let (sessions, lines) = (sessions.clone(), lines_by_task(&apps));
-            if spawn_blocking(move || sessions.set_siblings(lines)).await.is_err() {
-                return;
-            }
+            blocking(move || sessions.set_siblings(lines)).await?;
         }
+        succeeded();
         sleep(INTERVAL).await;
-        if changes.changed().await.is_err() {
-            return;
-        }
+        changes.changed().await.or_closed()?;
         let updates = changes.borrow_and_update();
         scope = updates.since(last_count);
         last_count = updates.count();

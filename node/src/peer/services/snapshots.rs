@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_node_backups::snapshots::Snapshots;
-use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_driver::handle::Handle;
+use rialto_node_runner::{Failure, Name, joined, succeeded};
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::Volume;
@@ -18,9 +18,10 @@ use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::snapshots::{Origin, Snapshot, SnapshotFailure, SnapshotRecord};
 use rialto_protocol::steward::snapshots::{expired, next_snapshot};
 use rialto_protocol::view::SnapshotDuty;
-use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+
+use crate::peer::context::{Context, OrClosed, blocking};
 
 /// The shortest interval between two reads of the duties that changes of the cluster cause.
 const CHANGE_PAUSE: Duration = Duration::from_secs(1);
@@ -48,39 +49,42 @@ struct Memory {
 
 struct Scheduler {
     snapshots: Snapshots,
-    handle: Handle,
-    inputs: mpsc::Sender<Input>,
+    cx: Context,
     memories: BTreeMap<VolumeId, Memory>,
     jobs: JoinSet<(VolumeId, Outcome)>,
     /// The volumes that have a job.
     busy: BTreeSet<VolumeId>,
 }
 
-/// Runs until the brain stops.
-pub async fn run(snapshots: Snapshots, handle: Handle, inputs: mpsc::Sender<Input>) -> Option<()> {
+pub fn start(cx: &Context, snapshots: Snapshots) {
+    cx.supervise(Name::Snapshots, snapshots, |cx, snapshots| Box::pin(run(cx, snapshots)));
+}
+
+async fn run(cx: &Context, snapshots: &Snapshots) -> Result<(), Failure> {
     let (memories, jobs, busy) = Default::default();
-    let mut scheduler =
-        Scheduler { snapshots: snapshots.clone(), handle: handle.clone(), inputs, memories, jobs, busy };
-    let (mut changes, mut reviewed, mut wake_at) = (handle.changes(), None, None);
+    let mut scheduler = Scheduler { snapshots: snapshots.clone(), cx: cx.clone(), memories, jobs, busy };
+    let (mut changes, mut reviewed, mut wake_at) = (cx.handle.changes(), None, None);
     loop {
         changes.mark_unchanged();
-        let cluster_change = handle.cluster_change();
-        let duties = handle.watch(|brain, now| brain.view(now).snapshot_duties()).await?;
+        let cluster_change = cx.handle.cluster_change();
+        let duties = cx.watch(|view| view.snapshot_duties()).await?;
         let has_volumes = !duties.is_empty();
         if reviewed.as_ref() != Some(&duties) || wake_at.is_some_and(|at| at <= wall_ms()) {
             wake_at = scheduler.review(&duties).await?;
             reviewed = Some(duties);
         }
+        succeeded();
         let changed = async {
             sleep(CHANGE_PAUSE).await;
             if has_volumes { changes.changed().await.is_ok() } else { cluster_change.await }
         };
         let sleep_ms = wake_at.map(|at: u64| at.saturating_sub(wall_ms()).min(SLEEP_MS_MAX));
         tokio::select! {
-            is_running = changed => is_running.then_some(())?,
+            is_running = changed => is_running.or_closed()?,
             () = sleep(Duration::from_millis(sleep_ms.unwrap_or(0))), if sleep_ms.is_some() => {}
             () = snapshots.changed() => reviewed = None,
-            Some(Ok((volume, outcome))) = scheduler.jobs.join_next() => {
+            Some(ended) = scheduler.jobs.join_next() => {
+                let (volume, outcome) = joined(ended)?;
                 scheduler.finish(volume, outcome);
                 reviewed = None;
             }
@@ -90,7 +94,7 @@ pub async fn run(snapshots: Snapshots, handle: Handle, inputs: mpsc::Sender<Inpu
 
 impl Scheduler {
     /// Publishes what has changed, and starts the jobs that are due. Returns the wall-clock time of the next one, in ms.
-    async fn review(&mut self, duties: &[SnapshotDuty]) -> Option<Option<u64>> {
+    async fn review(&mut self, duties: &[SnapshotDuty]) -> Result<Option<u64>, Failure> {
         let (snapshots, ids) = (self.snapshots.clone(), Vec::from_iter(duties.iter().map(|duty| duty.volume.id)));
         let known: BTreeSet<&VolumeId> = ids.iter().collect();
         self.memories.retain(|id, _| known.contains(id));
@@ -99,7 +103,7 @@ impl Scheduler {
         }
         let look = move || Vec::from_iter(ids.into_iter().map(|id| (snapshots.list(id), snapshots.is_unused(id))));
         let mut wakes = Vec::new();
-        for (duty, (listed, is_unused)) in duties.iter().zip(spawn_blocking(look).await.ok()?) {
+        for (duty, (listed, is_unused)) in duties.iter().zip(blocking(look).await?) {
             let (volume, is_block) = (duty.volume.id, duty.is_block);
             let remembered = self.memories.get(&volume).and_then(|memory| memory.failure.clone());
             let failure =
@@ -110,12 +114,12 @@ impl Scheduler {
             }
             let record = SnapshotRecord::new(if is_block { Vec::new() } else { listed }, failure);
             if record != duty.published {
-                self.inputs.send(Input::Snapshots { volume, record: Box::new(record) }).await.ok()?;
+                self.cx.send(Input::Snapshots { volume, record: Box::new(record) }).await?;
                 // The brain ignores the record while it doubts this machine's identity.
                 wakes.push(wall_ms() + LOOK_AGAIN_MS);
             }
         }
-        Some(wakes.into_iter().min())
+        Ok(wakes.into_iter().min())
     }
 
     /// Starts a deletion or a snapshot if one is due. Otherwise it returns when one will be.
@@ -140,7 +144,7 @@ impl Scheduler {
         if delete_at.is_some_and(|at| at <= now) {
             self.jobs.spawn(async move { (id, delete(&snapshots, id, doomed).await) });
         } else if take_at.is_some_and(|at| at <= now) {
-            let (handle, volume) = (self.handle.clone(), duty.volume.clone());
+            let (handle, volume) = (self.cx.handle.clone(), duty.volume.clone());
             self.jobs.spawn(async move { (id, Outcome::Taken(take(&snapshots, &handle, &volume).await)) });
         } else {
             return delete_at.into_iter().chain(take_at).min();

@@ -7,19 +7,20 @@ use std::time::Duration;
 
 use rialto_node_base::background;
 use rialto_node_dns::Dns;
-use rialto_node_driver::handle::Handle;
 use rialto_node_driver::updates::Scope;
 use rialto_node_network::{DNS_PORT, Network, Reconciler, Separation};
+use rialto_node_runner::{Failure, Name, failed, succeeded};
 use rialto_node_tunnel::client::Tunnel;
 use rialto_protocol::model::listeners::Listeners;
 use rialto_protocol::model::network::Subnet;
+use rialto_protocol::view::View;
 use rialto_protocol::view::network::{AppNet, Machines};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
-use tokio_util::sync::CancellationToken;
 
 use super::addresses::over_ipv4;
+use crate::peer::context::{Context, OrClosed};
 
 /// Interval between checks that the kernel's state has not drifted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -33,21 +34,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the reconciler and the tasks' DNS server. Both run until `closing` is cancelled. `etcd` is the port
 /// at which tasks reach the etcd API.
-pub fn keep(
-    network: Network,
-    handle: Handle,
-    closing: CancellationToken,
-    machine: &str,
-    listeners: Listeners,
-    etcd: Option<u16>,
-) -> JoinHandle<()> {
-    background::spawn(serve_dns(network.clone(), handle.clone(), closing.clone(), machine.to_owned()));
-    background::spawn(async move {
-        closing.run_until_cancelled(follow(network, handle, listeners, etcd)).await;
+pub fn keep(cx: &Context, network: Network, listeners: Listeners, etcd: Option<u16>) -> JoinHandle<()> {
+    background::spawn(serve_dns(cx.clone(), network.clone()));
+    cx.supervise(Name::TaskNetwork, (network, listeners, etcd), |cx, (network, listeners, etcd)| {
+        Box::pin(follow(cx, network, listeners.clone(), *etcd))
     })
 }
 
-async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd: Option<u16>) {
+/// A restart takes over the kernel's state, as a new daemon does.
+async fn follow(cx: &Context, network: &Network, mut listeners: Listeners, etcd: Option<u16>) -> Result<(), Failure> {
     let always_open = listeners.open.clone();
     let mut doctor_probes = network.probe_changes();
     let mut findings = network.findings().subscribe();
@@ -55,7 +50,7 @@ async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd
     let mut reconciler = Reconciler::new(network.clone());
     let mut probe_results = reconciler.probe_results();
     let mut path_changes = reconciler.path_changes();
-    let mut changes = handle.changes();
+    let mut changes = cx.handle.changes();
     let mut last_count = changes.borrow_and_update().count();
     let mut scope = Scope::Everything;
     let mut apps: BTreeMap<String, AppNet> = BTreeMap::new();
@@ -63,8 +58,6 @@ async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd
     let (mut machines, mut tenancy) = (Machines::default(), None);
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // A failure is retried every second but logged only once.
-    let mut last_error: Option<String> = None;
     let (mut check_is_near, mut is_tick) = (false, false);
     let mut pace = Pace::full();
     loop {
@@ -73,8 +66,7 @@ async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd
             Scope::Apps(names) => Some(names.clone()),
         };
         let has_tunnel = tunnel.borrow().is_wanted || tunnel.borrow().announcement.is_some();
-        let look = move |brain: &rialto_protocol::Brain, now| {
-            let view = brain.view(now);
+        let look = move |view: View<'_>| {
             let cluster = only.is_none().then(|| {
                 (
                     view.network_machines(),
@@ -94,10 +86,7 @@ async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd
                 view.network_host_ports(only.as_ref()),
             )
         };
-        let Some((cluster, round_trip_ms, serves_on_host, changed_apps, changed_ports)) = handle.watch(look).await
-        else {
-            return;
-        };
+        let (cluster, round_trip_ms, serves_on_host, changed_apps, changed_ports) = cx.watch(look).await?;
         round_trip_ms.into_iter().for_each(|ms| network.set_round_trip_ms(ms));
         reconciler.set_serves_on_host(serves_on_host);
         is_tick = false;
@@ -118,13 +107,13 @@ async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd
             listeners: &listeners,
             etcd,
         });
-        let failed = reconciler.apply(&machines, &apps, separation).await.err().map(|error| error.to_string());
-        if let Some(error) = failed.as_ref().filter(|_| failed != last_error) {
-            tracing::warn!(error, "cannot configure the task network; retrying");
+        let applied = reconciler.apply(&machines, &apps, separation).await;
+        match &applied {
+            Ok(()) => succeeded(),
+            Err(error) => failed(format!("cannot configure the task network: {error}")),
         }
-        last_error.clone_from(&failed);
         tokio::select! {
-            changed = changes.changed() => if changed.is_err() { return },
+            changed = changes.changed() => changed.or_closed()?,
             _ = ticks.tick() => {
                 (check_is_near, is_tick) = (false, true);
                 reconciler.look_again().await;
@@ -138,7 +127,7 @@ async fn follow(network: Network, handle: Handle, mut listeners: Listeners, etcd
             Ok(()) = findings.changed() => {}
             Ok(()) = tunnel.changed() => reconciler.device_changed(),
             Ok(()) = doctor_probes.changed() => {}
-            () = sleep(RETRY_INTERVAL), if failed.is_some() => {}
+            () = sleep(RETRY_INTERVAL), if applied.is_err() => {}
         }
         if let Some(turn) = pace.next_turn(Instant::now()) {
             sleep_until(turn).await;
@@ -171,7 +160,7 @@ fn replace<T>(entries: &mut BTreeMap<String, T>, scope: &Scope, changed: BTreeMa
 }
 
 /// Serves DNS to tasks at the gateway address. The rules lead their queries from port 53 to [`DNS_PORT`].
-async fn serve_dns(network: Network, handle: Handle, closing: CancellationToken, machine: String) {
+async fn serve_dns(Context { handle, closing, machine, .. }: Context, network: Network) {
     let directory = Arc::new(handle);
     let serving = network.gateway().serve(|gateway| {
         let (directory, machine, closing) = (directory.clone(), machine.clone(), closing.clone());

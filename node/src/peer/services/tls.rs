@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use rialto_node_api::certificates::{CertificateError, Certificates, Root};
 use rialto_node_base::identity::random;
 use rialto_node_driver::handle::Handle;
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::tls::{RootName, TlsListener};
@@ -20,7 +21,8 @@ use tokio::time::{Instant, sleep};
 use super::secrets::{SecretError, SecretManager};
 use crate::config::{CertificateFiles, Config};
 use crate::machine;
-use crate::peer::warnings::{self, Warnings};
+use crate::peer::context::Context;
+use crate::peer::warnings;
 
 /// The interval between checks of the roots, the files and the addresses.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,34 +71,51 @@ pub struct TlsService {
     source: Source,
     /// Since when the cluster has needed a new root.
     needed_since: Option<Instant>,
+    /// The warning that `status` shows.
+    warning: Option<String>,
 }
 
 impl TlsService {
     /// Creates the service. The operator's files, if any, must be valid now.
     pub fn new(config: &Config, address: SocketAddr, certificates: CertificateSender) -> Result<Self, String> {
-        let mut service =
-            Self { config: config.clone(), address, certificates, source: Source::None, needed_since: None };
+        let mut service = Self {
+            config: config.clone(),
+            address,
+            certificates,
+            source: Source::None,
+            needed_since: None,
+            warning: None,
+        };
         config.api_tls_files.as_ref().map_or(Ok(()), |files| service.reload(files))?;
         Ok(service)
     }
 
-    /// Runs until the future is dropped.
-    pub async fn run(mut self, handle: Handle, secrets: Arc<SecretManager>, warnings: Warnings) {
-        let (mut advertised, mut warning, mut failing_since) = (None, None, None);
+    pub fn start(self, cx: &Context, secrets: Arc<SecretManager>) {
+        cx.supervise(Name::ApiCertificate, (self, secrets), |cx, (service, secrets)| {
+            Box::pin(service.run(cx, secrets))
+        });
+    }
+
+    async fn run(&mut self, cx: &Context, secrets: &SecretManager) -> Result<(), Failure> {
+        let mut advertised = None;
+        let mut failing_since = None;
         loop {
             let listener = TlsListener::new(self.addresses(), self.config.api_tls_files.is_some());
             if advertised.replace(listener.clone()).as_ref() != Some(&listener) {
-                handle.tell(Request::AdvertiseTls(Some(listener.clone()))).await;
+                cx.handle.tell(Request::AdvertiseTls(Some(listener.clone()))).await;
             }
             let updated = match self.config.api_tls_files.clone() {
                 Some(files) => self.reload(&files).map_err(TlsError::Files),
-                None => self.follow_roots(&handle, &secrets, &listener.addresses).await,
+                None => self.follow_roots(&cx.handle, secrets, &listener.addresses).await,
             };
+            if updated.is_ok() {
+                succeeded();
+            }
             failing_since = updated.is_err().then(|| failing_since.unwrap_or_else(Instant::now));
             let lasting = updated.err().filter(|_| failing_since.is_some_and(|at| at.elapsed() >= WARNING_DELAY));
             let sentence = lasting.map(|error| format!("cannot update the certificate of --api-tls: {error}"));
-            warnings::replace(&warnings, &mut warning, sentence);
-            let is_starting = self.source == Source::None && warning.is_none();
+            warnings::replace(&cx.warnings, &mut self.warning, sentence);
+            let is_starting = self.source == Source::None && self.warning.is_none();
             sleep(if is_starting { STARTUP_INTERVAL } else { CHECK_INTERVAL }).await;
         }
     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rialto_node_driver::handle::Handle;
 use rialto_node_proxy::client::Proxy;
 use rialto_node_proxy::counters::{Counters, ServiceCounters};
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::AppId;
 use rialto_protocol::model::traffic::{SAMPLE_MS, Traffic};
@@ -13,43 +13,49 @@ use rialto_protocol::view::proxies::service_key;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-/// Runs until the brain stops. `needs` has the keys of the services for which the proxy holds requests. While no service
-/// depends on its traffic, the proxy is not sampled.
-pub async fn run(proxy: Proxy, needs: mpsc::Receiver<String>, handle: Handle, inputs: mpsc::Sender<Input>) {
+use crate::peer::context::{Context, OrClosed};
+
+/// `needs` has the keys of the services for which the proxy holds requests. While no service depends on its traffic,
+/// the proxy is not sampled.
+pub fn start(cx: &Context, proxy: Proxy, needs: mpsc::Receiver<String>) {
     // A sample can wait for a busy proxy, and a held request must not wait for that.
-    tokio::select! {
-        _ = sample(&proxy, &handle, &inputs) => {}
-        _ = report_demand(needs, &handle, &inputs) => {}
-    }
+    cx.supervise(Name::Traffic, proxy, |cx, proxy| Box::pin(sample(cx, proxy)));
+    cx.supervise(Name::Demand, (needs, BTreeSet::new()), |cx, (needs, keys)| Box::pin(report_demand(cx, needs, keys)));
 }
 
-async fn sampled_services(handle: &Handle) -> Option<Vec<(AppId, String)>> {
-    handle.read(|brain, now| brain.view(now).sampled_services()).await
-}
-
-async fn report_demand(mut needs: mpsc::Receiver<String>, handle: &Handle, inputs: &mpsc::Sender<Input>) -> Option<()> {
+/// `keys` has the needs that the brain has not got yet.
+async fn report_demand(
+    cx: &Context,
+    needs: &mut mpsc::Receiver<String>,
+    keys: &mut BTreeSet<String>,
+) -> Result<(), Failure> {
     loop {
-        let mut keys = BTreeSet::from([needs.recv().await?]);
-        let services = sampled_services(handle).await?;
+        succeeded();
+        if keys.is_empty() {
+            keys.insert(needs.recv().await.or_closed()?);
+        }
+        let services = cx.read(|view| view.sampled_services()).await?;
         keys.extend(std::iter::from_fn(|| needs.try_recv().ok()));
         for (app, service) in services.into_iter().filter(|(app, service)| keys.contains(&service_key(app, service))) {
-            inputs.send(Input::Demand { app, service }).await.ok()?;
+            cx.send(Input::Demand { app, service }).await?;
         }
+        keys.clear();
     }
 }
 
-async fn sample(proxy: &Proxy, handle: &Handle, inputs: &mpsc::Sender<Input>) -> Option<()> {
-    proxy.status().wait_for(|status| status.is_known).await.ok()?;
+async fn sample(cx: &Context, proxy: &Proxy) -> Result<(), Failure> {
+    proxy.status().wait_for(|status| status.is_known).await.or_closed()?;
     let mut ticks = tokio::time::interval(Duration::from_millis(SAMPLE_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut changes, mut earlier) = (handle.changes(), None);
+    let (mut changes, mut earlier) = (cx.handle.changes(), None);
     loop {
+        succeeded();
         ticks.tick().await;
         changes.mark_unchanged();
-        let services = sampled_services(handle).await?;
+        let services = cx.read(|view| view.sampled_services()).await?;
         if services.is_empty() {
             earlier = None;
-            changes.changed().await.ok()?;
+            changes.changed().await.or_closed()?;
             continue;
         }
         let counters = proxy.counters().await;
@@ -59,7 +65,7 @@ async fn sample(proxy: &Proxy, handle: &Handle, inputs: &mpsc::Sender<Input>) ->
         };
         // A proxy that has not answered in time may be busy.
         if counters.is_none() || counters != earlier {
-            inputs.send(Input::Traffic(samples)).await.ok()?;
+            cx.send(Input::Traffic(samples)).await?;
         }
         earlier = counters;
     }

@@ -3,14 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rialto_node_base::background::{self, spawn_blocking};
-use rialto_node_driver::handle::Handle;
 use rialto_node_mesh::Mesh;
 use rialto_node_network::{Findings, Network, PathHealth, path};
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_node_tunnel::client::{PREAMBLE, Settings, Tunnel};
 use rialto_node_tunnel::table::{self, Peer, Table};
 use rialto_protocol::Input;
@@ -22,14 +21,12 @@ use rialto_protocol::view::View;
 use rialto_storage::state_file;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tokio_util::sync::CancellationToken;
 
 use super::task_network::Pace;
+use crate::peer::context::{Context, OrClosed, blocking};
 
 /// The file in the data directory that stores the [`Findings`].
 const FINDINGS_FILE: &str = "paths.cbor";
-/// The interval at which a restarted peer checks for its first contact, and the time for the records that follow it.
-const CONTACT_POLL: Duration = Duration::from_millis(100);
 /// The interval between the probes of the pairs that have yet to switch, and between attempts to store the findings.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// How long the tunnel waits for the routes. A machine without a subnet gets none, but can still relay.
@@ -38,61 +35,60 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBED_MAX: usize = 128;
 
 /// What the service needs from the rest of the peer.
-#[derive(Clone)]
 pub struct TunnelService {
-    pub me: PeerId,
     pub network: Network,
     pub mesh: Mesh,
-    pub handle: Handle,
-    pub inputs: mpsc::Sender<Input>,
 }
 
 impl TunnelService {
     /// Adopts the tunnel of an earlier daemon, and follows the view until `closing` is cancelled. Call it before the
     /// task network's first update. `listen` is the mesh's address.
-    pub async fn start(self, data: &Path, listen: SocketAddr, volume_port: u16, closing: &CancellationToken) {
-        let settings = Settings::new(data, self.network.tunnel_device(), path::mac(&self.me), listen);
-        let tunnel = Tunnel::start(settings, closing.clone());
+    pub async fn start(self, cx: &Context, listen: SocketAddr, volume_port: u16) {
+        let settings = Settings::new(&cx.data, self.network.tunnel_device(), path::mac(&cx.me), listen);
+        let tunnel = Tunnel::start(settings, cx.closing.clone());
         self.network.attach_tunnel(tunnel.clone(), listen.port(), volume_port);
-        let file = data.join(FINDINGS_FILE);
+        let file = cx.data.join(FINDINGS_FILE);
         let stored =
             load(&file).inspect_err(|error| tracing::warn!(%error, "cannot read which pairs use the tunnel")).ok();
         let mut findings = stored.clone().unwrap_or_default();
         if stored.is_none() {
             // Any pair may have switched.
-            let pairs = self.handle.read(|brain, now| brain.view(now).pairs()).await.unwrap_or_default();
+            let pairs = cx.read(|view| view.pairs()).await.unwrap_or_default();
             findings.switched = pairs.iter().map(|pair| pair.peer).collect();
         }
         self.network.findings().send_replace(findings);
-        let (mut connections, pairs) = (self.mesh.tunnel_connections(PREAMBLE[0]), watch::Sender::new(Vec::new()));
-        background::spawn(closing.clone().run_until_cancelled_owned(async move {
-            let accept = async {
-                while let Some(connection) = connections.recv().await {
-                    tunnel.accept(connection);
+        let connections = self.mesh.tunnel_connections(PREAMBLE[0]);
+        let state = (self, tunnel, connections, stored);
+        cx.supervise(Name::TunnelTable, state, |cx, (service, tunnel, connections, stored)| {
+            Box::pin(async move {
+                let pairs = watch::Sender::new(Vec::new());
+                let file = cx.data.join(FINDINGS_FILE);
+                tokio::select! {
+                    ended = service.follow_view(cx, tunnel, &pairs) => ended,
+                    ended = service.follow_paths(tunnel, pairs.subscribe(), file, stored) => ended,
+                    () = accept(tunnel, connections) => Ok(()),
                 }
-            };
-            tokio::select! {
-                _ = self.follow_view(&tunnel, &pairs) => {}
-                _ = self.follow_paths(&tunnel, pairs.subscribe(), file, stored) => {}
-                () = accept => {}
-            }
-        }));
+            })
+        });
     }
 
     /// Sets the table, and publishes what the tunnel announces. Returns when the brain has stopped.
-    async fn follow_view(&self, tunnel: &Tunnel, pairs: &watch::Sender<Vec<Pair>>) -> Option<()> {
-        let (mut status, me) = (tunnel.status(), self.me);
-        let mut is_wanted = status.wait_for(|status| status.is_known).await.ok()?.announcement.is_some();
+    async fn follow_view(
+        &self,
+        cx: &Context,
+        tunnel: &Tunnel,
+        pairs: &watch::Sender<Vec<Pair>>,
+    ) -> Result<(), Failure> {
+        let (mut status, me) = (tunnel.status(), cx.me);
+        let mut is_wanted = status.wait_for(|status| status.is_known).await.or_closed()?.announcement.is_some();
         // The ledger on disk may lack the last records from which the adopted tunnel's table was made.
-        let mut is_behind = is_wanted;
-        while is_behind {
-            is_behind = self.handle.read(|brain, now| brain.view(now).awaits_first_contact()).await?;
-            sleep(CONTACT_POLL).await;
+        if is_wanted {
+            cx.first_contact().await?;
         }
         let (mut published, mut encrypted, mut pace) = (None, BTreeSet::new(), Pace::full());
         loop {
-            let changed = self.handle.cluster_change();
-            let read = self.handle.watch(move |brain, now| wanted(brain.view(now), me, is_wanted)).await?;
+            let changed = cx.handle.cluster_change();
+            let read = cx.watch(move |view| wanted(view, me, is_wanted)).await?;
             let (mut table, members) = read.unzip();
             let members = members.unwrap_or_default();
             let stays = |pair: &Pair| pair.mode == PairMode::Undecided && encrypted.contains(&pair.peer);
@@ -114,13 +110,13 @@ impl TunnelService {
                 .map(|own| TunnelRecord::new(own.key, own.observed, own.relays.into_iter().map(PeerId).collect()));
             // While the process starts, the record keeps its earlier value.
             if (record.is_some() || !is_wanted) && published.replace(record.clone()).as_ref() != Some(&record) {
-                self.inputs.send(Input::Place(Box::new(PlaceFact::Tunnel(record)))).await.ok()?;
+                cx.send(Input::Place(Box::new(PlaceFact::Tunnel(record)))).await?;
             }
             if let Some(turn) = pace.next_turn(Instant::now()) {
                 sleep_until(turn).await;
             }
             tokio::select! {
-                is_running = changed => is_running.then_some(())?,
+                is_running = changed => is_running.or_closed()?,
                 Ok(()) = status.changed() => {}
             }
         }
@@ -133,8 +129,8 @@ impl TunnelService {
         tunnel: &Tunnel,
         mut pairs: watch::Receiver<Vec<Pair>>,
         file: PathBuf,
-        mut stored: Option<Findings>,
-    ) -> Option<()> {
+        stored: &mut Option<Findings>,
+    ) -> Result<(), Failure> {
         let (mut reports, mut changes) = (tunnel.reports(), self.network.findings().subscribe());
         let (mut answering, mut next_retry, mut turn) = (BTreeMap::new(), Instant::now(), 0);
         loop {
@@ -164,8 +160,8 @@ impl TunnelService {
             }
             if stored.as_ref() != Some(&findings) {
                 let (file, content) = (file.clone(), encode(&findings));
-                match spawn_blocking(move || state_file::write(&file, &content)).await.ok()? {
-                    Ok(()) => stored = Some(findings.clone()),
+                match blocking(move || state_file::write(&file, &content)).await? {
+                    Ok(()) => *stored = Some(findings.clone()),
                     Err(error) => tracing::debug!(%error, "cannot store which pairs use the tunnel; retrying"),
                 }
             }
@@ -180,13 +176,20 @@ impl TunnelService {
                 tunnel.probe(next.map(|peer| peer.0).collect());
                 (next_retry, turn) = (Instant::now() + RETRY_INTERVAL, turn % waiting.len() + PROBED_MAX);
             }
+            succeeded();
             tokio::select! {
                 Ok(()) = reports.changed() => {}
-                changed = pairs.changed() => changed.ok()?,
+                changed = pairs.changed() => changed.or_closed()?,
                 Ok(()) = changes.changed() => {}
                 () = sleep(RETRY_INTERVAL), if !waiting.is_empty() || stored.as_ref() != Some(&findings) => {}
             }
         }
+    }
+}
+
+async fn accept(tunnel: &Tunnel, connections: &mut mpsc::Receiver<TcpStream>) {
+    while let Some(connection) = connections.recv().await {
+        tunnel.accept(connection);
     }
 }
 

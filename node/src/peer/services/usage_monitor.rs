@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rialto_node_driver::handle::Handle;
 use rialto_node_executor::{Sessions, Usage, UsageSample};
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::sample::{MachineSample, TaskSample};
 use rialto_protocol::{Event, Input};
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::peer::context::{Context, OrClosed};
 
 /// The interval between measurements of autoscaled tasks.
 const AUTOSCALE_INTERVAL: Duration = Duration::from_secs(3);
@@ -23,42 +24,40 @@ const CHANGE_PAUSE: Duration = Duration::from_secs(1);
 const FALL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Measures until the brain stops. While the machine has no task, it waits for a change.
-pub async fn run(sessions: Sessions, handle: Handle, inputs: mpsc::Sender<Input>) {
-    let mut changes = handle.changes();
+pub fn start(cx: &Context, sessions: Sessions) {
+    cx.lasting().supervise(Name::Usage, sessions, |cx, sessions| Box::pin(run(cx, sessions)));
+}
+
+async fn run(cx: &Context, sessions: &Sessions) -> Result<(), Failure> {
+    let mut changes = cx.handle.changes();
     let (mut machine, mut autoscaled) = (MachineMeter::default(), AutoscaleMeter::default());
     let (mut sampled_at, mut has_fallen) = (None::<Instant>, false);
     loop {
         changes.mark_unchanged();
-        let needs = handle.read(|brain, now| {
-            let view = brain.view(now);
-            (view.sample_interval_ms().map(Duration::from_millis), view.own_autoscaled_tasks())
-        });
-        let Some((interval, claims)) = needs.await else { return };
+        let needs = cx.read(|view| (view.sample_interval_ms().map(Duration::from_millis), view.own_autoscaled_tasks()));
+        let (interval, claims) = needs.await?;
         let now = Instant::now();
         let mut due = None;
         if let Some(interval) = interval {
             if has_fallen || sampled_at.is_none_or(|at| at + interval <= now) {
                 let sample = machine.sample(sessions.usage().await, sessions.memory_available().await, now);
-                if inputs.send(Input::Sample(Box::new(sample))).await.is_err() {
-                    return;
-                }
+                cx.send(Input::Sample(Box::new(sample))).await?;
                 sampled_at = Some(now);
             }
             due = sampled_at.map(|at| at + interval);
         }
-        if let Some(event) = autoscaled.measure(&sessions, claims, now).await
-            && inputs.send(event.into()).await.is_err()
-        {
-            return;
+        if let Some(event) = autoscaled.measure(sessions, claims, now).await {
+            cx.send(event.into()).await?;
         }
+        succeeded();
         let due = due.into_iter().chain(autoscaled.due()).min();
         has_fallen = tokio::select! {
             () = sleep_until(due.unwrap_or(now)), if due.is_some() => false,
             () = async { sleep(FALL_PAUSE).await; sessions.memory_fell().await } => true,
-            changed = async { sleep(CHANGE_PAUSE).await; changes.changed().await } => match changed {
-                Ok(()) => false,
-                Err(_) => return,
-            },
+            changed = async { sleep(CHANGE_PAUSE).await; changes.changed().await } => {
+                changed.or_closed()?;
+                false
+            }
         };
     }
 }

@@ -4,17 +4,19 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use rialto_node_base::background::{self, spawn_blocking};
+use futures::future::BoxFuture;
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor::Sessions;
+use rialto_node_runner::{Failure, Name, Next, Worker, joined};
 use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::transfer::on_thread;
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::TaskId;
 use rialto_protocol::model::volume_scan::VolumeScan;
-use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
+
+use crate::peer::context::{Context, blocking};
 
 /// The interval between scans while the machine has volumes.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -23,28 +25,58 @@ const PAUSE_FACTOR: u32 = 10;
 
 struct Scanner {
     sessions: Sessions,
-    handle: Handle,
-    inputs: mpsc::Sender<Input>,
+    cx: Context,
+    /// At most one deletion runs.
+    deleting: JoinSet<()>,
+    has_deleted: bool,
 }
 
 /// Returns once the brain has the first scan, and then scans in the background until the brain stops. The brain must
 /// not learn of the executor's tasks before, because it would start them.
-pub async fn start(sessions: Sessions, handle: Handle, inputs: mpsc::Sender<Input>) {
-    let scanner = Scanner { sessions, handle, inputs };
+pub async fn start(cx: &Context, sessions: Sessions) -> Result<(), Failure> {
+    let build = move |cx| Scanner { sessions: sessions.clone(), cx, deleting: JoinSet::new(), has_deleted: false };
+    let scanner = build(cx.clone());
     if scanner.sessions.volume_stores().0.lacks_marks() {
-        scanner.upgrade().await;
+        scanner.upgrade().await?;
     }
-    scanner.scan().await;
-    background::spawn(scanner.run());
+    scanner.scan().await?;
+    cx.lasting().start(Name::VolumeScan, build);
+    Ok(())
+}
+
+impl Worker for Scanner {
+    fn changes(&self) -> BoxFuture<'static, bool> {
+        let changed = self.cx.handle.cluster_change();
+        let sessions = self.sessions.clone();
+        Box::pin(async move {
+            tokio::select! {
+                () = sessions.volumes_used() => true,
+                is_running = changed => is_running,
+            }
+        })
+    }
+
+    async fn step(&mut self) -> Result<Next, Failure> {
+        let began = Instant::now();
+        let (has_volumes, tasks) = self.scan().await?;
+        let pause = (began.elapsed() * PAUSE_FACTOR).min(INTERVAL);
+        self.deleting.try_join_next().map_or(Ok(()), joined)?;
+        if self.deleting.is_empty() {
+            let obsolete = self.cx.read(|view| view.obsolete_anonymous_volumes(tasks)).await?;
+            // The first pass completes the deletions of an earlier run.
+            if !obsolete.is_empty() || !self.has_deleted {
+                self.delete(obsolete);
+            }
+        }
+        sleep(pause).await;
+        Ok(if has_volumes { Next::Within(INTERVAL) } else { Next::OnChange })
+    }
 }
 
 impl Scanner {
     /// Takes over the volumes of an older version.
-    async fn upgrade(&self) -> Option<()> {
-        let known = self.handle.read(|brain, now| {
-            let view = brain.view(now);
-            (view.own_used_volumes(), view.own_anonymous_owners())
-        });
+    async fn upgrade(&self) -> Result<(), Failure> {
+        let known = self.cx.read(|view| (view.own_used_volumes(), view.own_anonymous_owners()));
         let ((used, tasks), sessions) = (known.await?, self.sessions.clone());
         let upgrade = move || {
             for (claim, owner) in tasks {
@@ -56,56 +88,35 @@ impl Scanner {
                 tracing::warn!(%error, "cannot record which volumes have data");
             }
         };
-        spawn_blocking(upgrade).await.ok()
+        blocking(upgrade).await
     }
 
-    /// Returns whether the machine has any volume, and the tasks with anonymous ones. `None` if the peer is stopping.
-    async fn scan(&self) -> Option<(bool, BTreeSet<TaskId>)> {
-        let recorded = self.handle.read(|brain, now| brain.view(now).own_volumes()).await?;
+    /// Returns whether the machine has any volume, and the tasks with anonymous ones.
+    async fn scan(&self) -> Result<(bool, BTreeSet<TaskId>), Failure> {
+        let recorded = self.cx.read(|view| view.own_volumes()).await?;
         let ((named, anonymous), has_records) = (self.sessions.volume_stores(), !recorded.is_empty());
-        let scan = spawn_blocking(move || {
+        let scan = blocking(move || {
             let mut scan = named.scan(&recorded);
             scan.anonymous = anonymous.tasks();
             scan
         });
-        let scan = scan.await.ok()?;
+        let scan = scan.await?;
         let found = (has_records || scan != VolumeScan::default(), scan.anonymous.clone());
-        self.inputs.send(Input::Volumes(Box::new(scan))).await.ok()?;
-        drop(self.inputs.reserve().await.ok()?);
-        Some(found)
+        self.cx.send(Input::Volumes(Box::new(scan))).await?;
+        self.cx.flush().await?;
+        Ok(found)
     }
 
-    async fn run(self) -> Option<()> {
-        let mut deleting: Option<JoinHandle<()>> = None;
-        loop {
-            let (changed, began) = (self.handle.cluster_change(), Instant::now());
-            let (has_volumes, tasks) = self.scan().await?;
-            let pause = (began.elapsed() * PAUSE_FACTOR).min(INTERVAL);
-            if deleting.as_ref().is_none_or(JoinHandle::is_finished) {
-                let obsolete = self.handle.read(|brain, now| brain.view(now).obsolete_anonymous_volumes(tasks)).await?;
-                // The first pass completes the deletions of an earlier run.
-                if !obsolete.is_empty() || deleting.is_none() {
-                    deleting = Some(self.delete(obsolete));
-                }
-            }
-            sleep(pause).await;
-            tokio::select! {
-                () = sleep(INTERVAL), if has_volumes => {}
-                () = self.sessions.volumes_used() => {}
-                is_running = changed => is_running.then_some(())?,
-            }
-        }
-    }
-
-    fn delete(&self, tasks: Vec<TaskId>) -> JoinHandle<()> {
-        let ((_, anonymous), handle) = (self.sessions.volume_stores(), self.handle.clone());
-        background::spawn(async move {
+    fn delete(&mut self, tasks: Vec<TaskId>) {
+        let ((_, anonymous), handle) = (self.sessions.volume_stores(), self.cx.handle.clone());
+        self.has_deleted = true;
+        self.deleting.spawn(async move {
             if let Err(error) = delete_if_obsolete(anonymous, &handle, tasks).await {
                 tracing::warn!(%error, "cannot delete anonymous volumes");
                 // Keep a lasting fault from flooding the log.
                 sleep(INTERVAL * 30).await;
             }
-        })
+        });
     }
 }
 

@@ -12,9 +12,12 @@ use rialto_node_base::background;
 use rialto_node_driver::handle::Handle;
 use rialto_node_proxy::certificates::{Answer, Certificate};
 use rialto_node_proxy::client::Question;
+use rialto_node_runner::{Failure, succeeded};
 use rialto_protocol::model::certificate::ChallengeAnswer;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
+
+use crate::peer::context::OrClosed;
 
 /// The maximum number of lookups at once. Anybody on the internet can cause one, at a rate that the proxy limits.
 const LOOKUPS_MAX: usize = 64;
@@ -23,9 +26,15 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const LOOKUP_TIMEOUT_MAX: Duration = Duration::from_millis(4_500);
 
 /// Answers the proxy's questions until the proxy's client ends.
-pub(super) async fn serve(handle: Handle, peers: Arc<dyn Peers>, mut questions: mpsc::Receiver<Question>) {
+pub(super) async fn serve(
+    handle: &Handle,
+    peers: &Arc<dyn Peers>,
+    questions: &mut mpsc::Receiver<Question>,
+) -> Result<(), Failure> {
     let lookups = Arc::new(Semaphore::new(LOOKUPS_MAX));
-    while let Some(question) = questions.recv().await {
+    loop {
+        succeeded();
+        let question = questions.recv().await.or_closed()?;
         let Ok(permit) = lookups.clone().try_acquire_owned() else { continue };
         let (handle, peers) = (handle.clone(), peers.clone());
         background::spawn(async move {

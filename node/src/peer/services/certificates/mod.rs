@@ -14,18 +14,18 @@ use std::time::Duration;
 
 use rialto_node_acme::Dns;
 use rialto_node_api::{Peers, SecretStore};
-use rialto_node_base::background;
-use rialto_node_driver::handle::Handle;
 use rialto_node_proxy::certificates::{Certificate, Certificates};
 use rialto_node_proxy::client::{Proxy, Question};
+use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::certificate::{CertificateChange, ChallengeType, ChallengeTypes};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
-use orders::Orderer;
+use orders::{Orderer, Orders};
 use store::Store;
+
+use crate::peer::context::{Context, OrClosed};
 
 /// The shortest interval between two looks at the ledger. Few changes concern certificates.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
@@ -34,11 +34,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Starts the service. `dns` is how this machine changes DNS records, if it can.
 pub fn start(
-    handle: &Handle,
+    cx: &Context,
     (secrets, peers): (Arc<dyn SecretStore>, Arc<dyn Peers>),
     (proxy, questions): (Proxy, mpsc::Receiver<Question>),
     dns: Option<Dns>,
-    closing: &CancellationToken,
 ) {
     let types = [
         proxy.settings().http.map(|_| ChallengeType::Http),
@@ -46,20 +45,26 @@ pub fn start(
         dns.as_ref().map(|_| ChallengeType::Dns),
     ];
     let (types, news): (ChallengeTypes, _) = (types.into_iter().flatten().collect(), Arc::new(Notify::new()));
-    let orderer = Arc::new(Orderer { handle: handle.clone(), secrets: secrets.clone(), types, dns });
-    background::spawn(closing.clone().run_until_cancelled_owned(orderer.run(news.clone())));
-    background::spawn(closing.clone().run_until_cancelled_owned(challenges::serve(handle.clone(), peers, questions)));
-    background::spawn(closing.clone().run_until_cancelled_owned(present(handle.clone(), secrets, proxy, news)));
+    let orderer = Arc::new(Orderer { handle: cx.handle.clone(), secrets: secrets.clone(), types, dns });
+    cx.supervise(Name::CertificateOrders, (orderer, Orders::default(), news.clone()), |cx, (orderer, orders, news)| {
+        Box::pin(orderer.run(cx, orders, news))
+    });
+    cx.supervise(Name::Challenges, (peers, questions), |cx, (peers, questions)| {
+        Box::pin(challenges::serve(&cx.handle, peers, questions))
+    });
+    cx.supervise(Name::Certificates, (secrets, proxy, news), |cx, (secrets, proxy, news)| {
+        Box::pin(present(cx, &**secrets, proxy, news))
+    });
 }
 
 /// Follows the ledger until the brain stops. It writes no record, so a full disk does not block it.
-async fn present(handle: Handle, secrets: Arc<dyn SecretStore>, proxy: Proxy, news: Arc<Notify>) -> Option<()> {
-    let (mut store, mut changes) = (Store::default(), handle.changes());
+async fn present(cx: &Context, secrets: &dyn SecretStore, proxy: &Proxy, news: &Notify) -> Result<(), Failure> {
+    let (mut store, mut changes) = (Store::default(), cx.handle.changes());
     let (mut hosts, mut presented) = (BTreeMap::new(), None);
     loop {
         changes.mark_unchanged();
-        let needs = handle.watch(|brain, now| brain.view(now).certificate_needs()).await?;
-        let has_read = store.read(&*secrets, &needs).await;
+        let needs = cx.watch(|view| view.certificate_needs()).await?;
+        let has_read = store.read(secrets, &needs).await;
         let next = (store.select(&needs).await, needs.answers);
         if presented.as_ref() != Some(&next) {
             let ((selected, answers), mut all) = (&next, Certificates::default());
@@ -71,16 +76,21 @@ async fn present(handle: Handle, secrets: Arc<dyn SecretStore>, proxy: Proxy, ne
             presented = Some(next);
         }
         if has_read {
-            handle.submit(ClientRequest::Certificates(CertificateChange::Inspected(store.inspections()))).await.ok()?;
+            let request = ClientRequest::Certificates(CertificateChange::Inspected(store.inspections()));
+            cx.handle
+                .submit(request)
+                .await
+                .map_err(|error| format!("cannot report the stored certificates: {error}"))?;
         }
         if has_read || hosts != needs.hosts {
             hosts = needs.hosts;
             news.notify_one();
         }
+        succeeded();
         if hosts.is_empty() {
-            changes.changed().await.ok()?;
+            changes.changed().await.or_closed()?;
         } else if let Ok(changed) = timeout(CHECK_INTERVAL, changes.changed()).await {
-            changed.ok()?;
+            changed.or_closed()?;
         }
         sleep(BATCH_DELAY).await;
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use rialto_node_acme::{Account, Dns, Error, ErrorKind, Method};
 use rialto_node_api::{SecretStore, create_authority};
 use rialto_node_driver::handle::Handle;
+use rialto_node_runner::{Failure, joined, succeeded};
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::certificate::{
@@ -19,6 +20,7 @@ use tokio::time::sleep;
 
 use super::BATCH_DELAY;
 use super::store::Ordered;
+use crate::peer::context::Context;
 
 /// The maximum number of orders that this machine runs at once.
 const ORDERS_MAX: usize = 8;
@@ -32,15 +34,22 @@ pub(super) struct Orderer {
     pub dns: Option<Dns>,
 }
 
+/// The orders in progress. They outlive a restart of the worker, because an authority limits their number.
+#[derive(Default)]
+pub(super) struct Orders {
+    tasks: JoinSet<Result<(), RequestError>>,
+    hosts: HashMap<Id, String>,
+}
+
 impl Orderer {
     /// Runs until the brain stops. `news` signals a change of the hosts or of their certificates.
-    pub async fn run(self: Arc<Self>, news: Arc<Notify>) -> Option<()> {
-        let (mut tasks, mut hosts) = (JoinSet::new(), HashMap::<Id, String>::new());
+    pub async fn run(self: &Arc<Self>, cx: &Context, orders: &mut Orders, news: &Notify) -> Result<(), Failure> {
+        let Orders { tasks, hosts } = orders;
         loop {
             let (changed, types) = (self.handle.cluster_change(), self.types.clone());
-            let work = self.handle.watch(move |brain, now| brain.view(now).certificate_work(&types)).await?;
+            let work = cx.watch(move |view| view.certificate_work(&types)).await?;
             let mut delay = work.delay_ms.map(Duration::from_millis);
-            if let Err(error) = self.maintain(&work, &hosts).await {
+            if let Err(error) = self.maintain(&work, hosts).await {
                 tracing::debug!(%error, "cannot update the records of the certificates; retrying");
                 delay = Some(RETRY_DELAY);
             }
@@ -51,12 +60,14 @@ impl Orderer {
                     hosts.insert(task.id(), host);
                 }
             }
+            succeeded();
             tokio::select! {
                 _ = changed => {}
                 () = news.notified() => {}
                 () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
                 Some(ended) = tasks.join_next_with_id() => {
-                    hosts.remove(&ended.map_or_else(|panic| panic.id(), |(id, _)| id));
+                    hosts.remove(&ended.as_ref().map_or_else(|panic| panic.id(), |(id, _)| *id));
+                    let _ = joined(ended)?;
                 }
             }
             sleep(BATCH_DELAY).await;

@@ -4,53 +4,34 @@ mod table;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use rialto_node_base::background;
-use rialto_node_driver::handle::Handle;
 use rialto_node_driver::updates::Scope;
 use rialto_node_executor::Unseal;
 use rialto_node_proxy::client::{Events, Proxy, Settings};
 use rialto_node_proxy::table::Auth;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::{Brain, Now};
-use tokio::time::{Instant, sleep, sleep_until};
-use tokio_util::sync::CancellationToken;
+use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_protocol::view::View;
+use tokio::time::{Instant, sleep_until};
 
 use super::secrets::SecretManager;
 use super::task_network::Pace;
-
-/// The interval at which a restarted peer checks for its first contact, and the time for the records that follow it.
-const CONTACT_POLL: Duration = Duration::from_millis(100);
+use crate::peer::context::{Context, OrClosed};
 
 /// Adopts the proxy of an earlier daemon, and follows the routes until `closing` is cancelled.
-pub fn start(
-    settings: Settings,
-    me: PeerId,
-    handle: &Handle,
-    secrets: &Arc<SecretManager>,
-    closing: &CancellationToken,
-) -> (Proxy, Events) {
-    let (proxy, events) = Proxy::start(settings, closing.clone());
-    background::spawn(closing.clone().run_until_cancelled_owned(follow(
-        proxy.clone(),
-        me,
-        handle.clone(),
-        secrets.clone(),
-    )));
+pub fn start(cx: &Context, settings: Settings, secrets: Arc<SecretManager>) -> (Proxy, Events) {
+    let (proxy, events) = Proxy::start(settings, cx.closing.clone());
+    cx.supervise(Name::Routes, (proxy.clone(), secrets), |cx, (proxy, secrets)| Box::pin(follow(cx, proxy, secrets)));
     (proxy, events)
 }
 
-/// Returns when the brain has stopped.
-async fn follow(proxy: Proxy, me: PeerId, handle: Handle, secrets: Arc<SecretManager>) -> Option<()> {
-    let is_adopted = proxy.status().wait_for(|status| status.is_known).await.ok()?.is_running;
+async fn follow(cx: &Context, proxy: &Proxy, secrets: &SecretManager) -> Result<(), Failure> {
+    let me = cx.me;
+    let is_adopted = proxy.status().wait_for(|status| status.is_known).await.or_closed()?.is_running;
     // The ledger on disk may lack the last records from which the adopted proxy's table was made.
-    let mut is_behind = is_adopted;
-    while is_behind {
-        is_behind = handle.read(|brain, now| brain.view(now).awaits_first_contact()).await?;
-        sleep(CONTACT_POLL).await;
+    if is_adopted {
+        cx.first_contact().await?;
     }
-    let mut changes = handle.changes();
+    let mut changes = cx.handle.changes();
     let mut last_count = changes.borrow_and_update().count();
     let (mut scope, mut pace) = (Scope::Everything, Pace::full());
     // The apps that had routes, and the users in each secret of basic authentication.
@@ -60,8 +41,7 @@ async fn follow(proxy: Proxy, me: PeerId, handle: Handle, secrets: Arc<SecretMan
             users.clear();
         }
         let was_routed = routed.iter().any(|app| scope.holds(app));
-        let look = move |brain: &Brain, now: Now| {
-            let view = brain.view(now);
+        let look = move |view: View<'_>| {
             let is_affected = match &scope {
                 Scope::Apps(apps) => was_routed || view.has_routes_in(apps),
                 Scope::Everything => true,
@@ -70,7 +50,7 @@ async fn follow(proxy: Proxy, me: PeerId, handle: Handle, secrets: Arc<SecretMan
             let routes = || if view.has_departed(&me) { Vec::new() } else { view.routes() };
             is_affected.then(|| (routes(), table::without_routes(view)))
         };
-        if let Some((routes, mut table)) = handle.watch(look).await? {
+        if let Some((routes, mut table)) = cx.watch(look).await? {
             routed = routes.iter().map(table::app_of).collect();
             for name in routes.iter().filter_map(table::secret_of) {
                 if users.contains_key(&name) {
@@ -78,7 +58,7 @@ async fn follow(proxy: Proxy, me: PeerId, handle: Handle, secrets: Arc<SecretMan
                 }
                 let secret = secrets.unseal(&name).await;
                 // A brain that stops must not close the route in the table that the proxy keeps.
-                handle.read(|_, _| ()).await?;
+                cx.read(|_| ()).await?;
                 users.insert(name, secret.map(|secret| Auth::from_secret(&secret)).unwrap_or_default());
             }
             table.routes = table::routes(routes, &users);
@@ -87,7 +67,8 @@ async fn follow(proxy: Proxy, me: PeerId, handle: Handle, secrets: Arc<SecretMan
                 sleep_until(turn).await;
             }
         }
-        changes.changed().await.ok()?;
+        succeeded();
+        changes.changed().await.or_closed()?;
         let updates = changes.borrow_and_update();
         (scope, last_count) = (updates.since(last_count), updates.count());
     }
