@@ -45,7 +45,7 @@
 //! | `usage` | Each namespace's allocation and measured use |
 //! | `dashboard` | The dashboard's files, its overview and its forecasts |
 //! | `foresee` | The request and the result of a forecast, and the child process that computes it |
-//! | `outbound` | The guard for connections to the addresses that users name |
+//! | `host` | What the API does for the workers |
 //! | `forecast` | The standing forecast, and the worker that keeps it current |
 //! | `dependents` | The users of an object that is about to be removed |
 //! | `volume_restores` | Restores of volumes, also of those whose machine is down |
@@ -70,6 +70,7 @@ pub mod foresee;
 mod forwarding;
 mod frameworks;
 mod hard_limits;
+mod host;
 mod http;
 mod images;
 mod locks;
@@ -79,7 +80,6 @@ mod mirrors;
 mod namespaces;
 mod notify;
 mod openapi;
-mod outbound;
 mod pools;
 mod routes;
 mod routing;
@@ -99,7 +99,7 @@ mod volume_snapshots;
 mod volumes;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use axum::extract::{FromRequestParts, Request};
 use axum::http::StatusCode;
@@ -113,6 +113,7 @@ use rialto_node_driver::handle::Handle;
 use rialto_node_images::PullElection;
 use rialto_node_network::Network;
 use rialto_node_proxy::client::Proxy;
+use rialto_node_workers::{Context, Enabled, outbound};
 use rialto_protocol::api::Envelope;
 use rialto_protocol::base::ids::PeerId;
 use serde::Serialize;
@@ -120,8 +121,6 @@ use tokio_util::sync::CancellationToken;
 
 pub use apps::validate::check_spec;
 pub use cluster::doctor::LocalInfo;
-pub use cluster::events::Events;
-pub use cluster::invitations::{Invitation, Inviter};
 pub use http::auth::Transport;
 pub use http::caller::Credential;
 pub use http::error::Problem;
@@ -136,14 +135,13 @@ pub use images::peer_fetch::InNamespace;
 pub use images::peer_fetch::{fetch_blob, fetch_blob_of, fetch_manifest, fetch_puller};
 pub use images::{Admits, Blob, ByteStream, ImageError, Images, Imported, Manifest, Reclaimed};
 pub use locks::key_space::key_space_of;
-pub use locks::proxy::Voters;
 pub use metrics::catalog as metric_catalog;
 pub use metrics::{Metric, MetricKind, MetricSource, metrics_reference};
 pub use openapi::openapi;
+pub use rialto_node_workers::ports::{Events, Invitation, Inviter, SecretStore, Voters};
 pub use rialto_protocol::base::time::rfc3339;
 pub use routes::routes;
 pub use routing::certificates::{challenge_answers_at, create_authority};
-pub use secrets::SecretStore;
 pub use tasks::logs::store::{Chunk, LogRange, LogStream, Logs};
 pub use tasks::sessions::Containers;
 pub use tokens::with_token_signer;
@@ -196,25 +194,14 @@ pub struct Setup {
     state: State,
     token_key: Option<PeerKey>,
     snapshots: Option<Snapshots>,
-    backs_up_cluster: bool,
-    controls_pools: bool,
-    runs_operations: bool,
+    enabled: Enabled,
     certificates: Option<certificates::CurrentCertificates>,
     proxy: Option<Proxy>,
 }
 
 impl From<State> for Setup {
     fn from(state: State) -> Self {
-        Self {
-            state,
-            token_key: None,
-            snapshots: None,
-            backs_up_cluster: false,
-            controls_pools: false,
-            runs_operations: false,
-            certificates: None,
-            proxy: None,
-        }
+        Self { state, token_key: None, snapshots: None, enabled: Enabled::default(), certificates: None, proxy: None }
     }
 }
 
@@ -237,27 +224,34 @@ impl Setup {
     }
 
     /// Lets the peer take the cluster's scheduled backups and recover volumes, until [`State::closing`] is cancelled.
-    pub fn backing_up_cluster(self) -> Self {
-        Self { backs_up_cluster: true, ..self }
+    pub fn backing_up_cluster(mut self) -> Self {
+        self.enabled.cluster_backups = true;
+        self
     }
 
     /// Lets the peer control the machine pools, until [`State::closing`] is cancelled.
     #[doc(hidden)]
-    pub fn controlling_pools(self) -> Self {
-        Self { controls_pools: true, ..self }
+    pub fn controlling_pools(mut self) -> Self {
+        self.enabled.machine_pools = true;
+        self
     }
 
     /// Lets the peer do the background work of unattended operation, until [`State::closing`] is cancelled.
     /// `certificates` are those of the TLS listener, if there is one.
     #[doc(hidden)]
-    pub fn running_operations(self, certificates: Option<certificates::CurrentCertificates>) -> Self {
-        Self { runs_operations: true, certificates, ..self }
+    pub fn running_operations(mut self, certificates: Option<certificates::CurrentCertificates>) -> Self {
+        self.enabled.operations = true;
+        Self { certificates, ..self }
     }
 }
 
 /// The peer's [`State`] plus the API's own state.
 struct Api {
     state: State,
+    /// What the API shares with the workers.
+    context: Arc<Context>,
+    /// The certificates of the TLS listener, if there is one.
+    certificates: Option<certificates::CurrentCertificates>,
     /// `None` if this machine runs no containers.
     snapshots: Option<Snapshots>,
     proxy: Option<Proxy>,
@@ -365,13 +359,30 @@ pub fn router(state: State) -> Router {
 
 /// Like [`router`], with the dependencies that [`State`] lacks.
 pub fn router_with(setup: Setup) -> Router {
-    let Setup { state, token_key, snapshots, backs_up_cluster, controls_pools, runs_operations, proxy, .. } = setup;
+    let Setup { state, token_key, snapshots, enabled, certificates, proxy } = setup;
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
-    let audit = audit::Audit::new(&state, runs_operations);
-    let api = Arc::new(Api {
+    let audit = audit::Audit::new(&state, enabled.operations);
+    let api = Arc::new_cyclic(|api: &Weak<Api>| Api {
+        context: Arc::new(Context {
+            handle: state.handle.clone(),
+            me: state.me,
+            machine: state.machine.clone(),
+            data: state.here.data.clone(),
+            closing: state.closing.clone(),
+            events: state.events.clone(),
+            secrets: state.secrets.clone(),
+            inviter: state.inviter.clone(),
+            peers: state.peers.clone(),
+            locks: state.locks.clone(),
+            voters: state.voters.clone(),
+            proxy: proxy.clone(),
+            snapshots: snapshots.clone(),
+            host: api.clone(),
+        }),
         state,
+        certificates,
         snapshots,
         proxy,
         recent_traffic: Default::default(),
@@ -396,19 +407,19 @@ pub fn router_with(setup: Setup) -> Router {
         resolved_images: Default::default(),
         namespace_edits: Default::default(),
     });
+    rialto_node_workers::start(&api.context, enabled);
     background::spawn(usage::history::sample_every_minute(Arc::downgrade(&api)));
     background::spawn(volume_backups::run_schedules(Arc::downgrade(&api)));
     if api.proxy.is_some() {
         background::spawn(api.closing.clone().run_until_cancelled_owned(routing::recent::sample(api.clone())));
     }
-    if backs_up_cluster {
+    if enabled.cluster_backups {
         background::spawn(cluster::scheduled_backups::serve(api.clone()));
     }
-    if controls_pools {
+    if enabled.machine_pools {
         background::spawn(machine_pools::serve(api.clone()));
     }
-    if runs_operations {
-        background::spawn(notify::serve(api.clone(), setup.certificates));
+    if enabled.operations {
         audit::start(&api);
         background::spawn(upgrade::serve(api.clone()));
         background::spawn(forwarding::serve(api.clone()));

@@ -3,32 +3,13 @@
 use axum::Json;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use futures::future::BoxFuture;
 use rialto_protocol::api::{Envelope, OutdatedSecrets, SecretBody, SecretSet, Secrets};
-use rialto_protocol::effect::RequestError;
-use rialto_protocol::model::access::Scope;
 use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::model::volume::{SECRET_BYTES_MAX, whole_name_fault};
 
 use super::Shared;
 use super::http::error::Problem;
 use super::http::extract::{self, NoOptions, Options, Segment};
-
-/// Encrypts and stores secrets. Names are [qualified](qualify) with their namespace.
-pub trait SecretStore: Send + Sync + 'static {
-    /// Sets a secret, or removes it if `value` is `None`. Returns `false` if nothing changed.
-    fn put(&self, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, RequestError>>;
-
-    /// Like [`SecretStore::put`], and names the user in an event.
-    fn put_as(&self, _by: Scope, name: String, value: Option<Vec<u8>>) -> BoxFuture<'_, Result<bool, RequestError>> {
-        self.put(name, value)
-    }
-
-    /// Decrypts a secret, for a backup or a comparison. Returns `None` if it is not set.
-    fn read(&self, name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, RequestError>> {
-        Box::pin(async move { Err(RequestError::Denied(format!("this peer cannot decrypt secret {name}"))) })
-    }
-}
 
 pub async fn list(api: Shared) -> Result<Json<Envelope<Secrets>>, Problem> {
     api.answer(|view| Ok(Secrets { secrets: view.secrets() })).await

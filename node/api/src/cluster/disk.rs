@@ -6,6 +6,7 @@ use std::path::Path;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::host::is_disk_full;
 use rialto_node_task::volumes::VolumeStore;
+use rialto_node_workers::notify::MOUNT_POINTS;
 use tokio::runtime;
 
 use crate::Api;
@@ -14,8 +15,6 @@ use crate::Api;
 const STALLED_MS: u64 = 5_000;
 /// Maximum number of volumes without a record that `status` names.
 const UNRECORDED_MAX: usize = 5;
-/// The directories in the data directory that may be separate file systems.
-pub const MOUNT_POINTS: [&str; 4] = ["volumes", "executor", "executor/images", "executor/tasks"];
 
 /// Describes why this peer cannot rely on its data directory, if it cannot.
 pub async fn fault(api: &Api) -> Option<String> {

@@ -2,21 +2,17 @@
 //!
 //! Events about machines and the cluster are listed with the default namespace, for cluster administrators only.
 
-use std::sync::Arc;
-
 use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
 use rialto_node_base::background;
 use rialto_node_base::pool::Permit;
-use rialto_node_driver::events::{EVENTS_MAX, EventLog, LoggedEvent};
+use rialto_node_driver::events::EVENTS_MAX;
 use rialto_protocol::api::{EventRow, Events as EventRows};
-use rialto_protocol::base::time::rfc3339;
-use rialto_protocol::effect::Note;
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::namespace::unqualify;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use crate::Shared;
 use crate::http::error::Problem;
@@ -27,39 +23,6 @@ use crate::http::ndjson::{LINES_MAX, stream_of};
 const NAMESPACE_KINDS: &str = "autoscaled,certificate,changed,conflict,deployed,dispatched,exited,failed,framework,\
     healthy,login,lost,missed,ordered,overlap,placed,preempted,removed,resized,restarted,rolled back,rollout,scaled,\
     secret,sleeping,stopped,superseded,unhealthy,volume,woken";
-
-/// The API's interface to the local event log.
-pub trait Events: Send + Sync + 'static {
-    /// Returns the retained events with an id above `id`, oldest first. The log is bounded. A subject is that of
-    /// the [note](rialto_protocol::effect::Note).
-    fn after(&self, id: u64) -> Vec<EventRow>;
-    /// Returns a channel whose value increases with each event.
-    fn changes(&self) -> watch::Receiver<u64>;
-    /// Adds an event of the API's own background work. `at` is in ms since the Unix epoch.
-    #[doc(hidden)]
-    fn record(&self, _note: Note, _at: u64) {}
-}
-
-impl Events for EventLog {
-    fn after(&self, id: u64) -> Vec<EventRow> {
-        let row = |event: Arc<LoggedEvent>| EventRow {
-            id: event.id,
-            at: rfc3339(event.at),
-            what: event.what.clone(),
-            subject: event.subject.clone(),
-            text: event.text.clone(),
-        };
-        self.after(id, EVENTS_MAX).into_iter().map(row).collect()
-    }
-
-    fn changes(&self) -> watch::Receiver<u64> {
-        self.changes()
-    }
-
-    fn record(&self, note: Note, at: u64) {
-        self.push(note, at);
-    }
-}
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -23,20 +23,6 @@ const TTL_SECONDS_MAX: u64 = 365 * 86_400;
 /// Maximum number of machines that a counted invitation admits.
 const USES_MAX: u32 = 10_000;
 
-/// A new invitation that is not yet registered with the brain.
-pub struct Invitation {
-    pub id: InvitationId,
-    /// The hash of the secret. The brain stores only this.
-    pub secret_hash: [u8; 32],
-    /// The join token, `rialto1.…`.
-    pub token: String,
-}
-
-/// Creates invitations from the cluster id and this peer's key and addresses.
-pub trait Inviter: Send + Sync + 'static {
-    fn draw(&self) -> Invitation;
-}
-
 /// The body of `POST /v1/invitations`.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "InvitationBody")]

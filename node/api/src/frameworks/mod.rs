@@ -12,7 +12,7 @@ use rialto_protocol::api::{
 };
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
-use rialto_protocol::framework::{Call, GroupRequest, Outcome, Refusal};
+use rialto_protocol::framework::{Call, GroupRequest, Outcome};
 use rialto_protocol::model::access::Role;
 use serde::Deserialize;
 
@@ -146,17 +146,6 @@ pub async fn ack(
 /// Frameworks and apps share their names.
 fn check_name(name: &str) -> Result<(), Problem> {
     check_app_name(name).map_err(|problem| problem.at("framework"))
-}
-
-impl From<Refusal> for Problem {
-    fn from(refusal: Refusal) -> Self {
-        let problem = Problem::new(refusal.code(), refusal.to_string());
-        match refusal {
-            Refusal::StaleEpoch { .. } => problem.at("epoch"),
-            Refusal::CursorTooOld | Refusal::CursorUnknown => problem.at("after"),
-            _ => problem,
-        }
-    }
 }
 
 impl Shared {

@@ -122,7 +122,7 @@ impl Peers for OnBehalf {
         let (authority, namespace) = (self.caller.authority.clone(), self.caller.scope.namespace.clone());
         let text = URL_SAFE_NO_PAD.encode(encode(&Forwarded { authority, namespace }));
         request.headers_mut().insert(CALLER_HEADER, HeaderValue::try_from(text).expect("base64 is valid in a header"));
-        request.extensions_mut().insert(self.caller.clone());
+        request.extensions_mut().insert(self.caller.scope.clone());
         self.peers.call_within(time, peer, request)
     }
 }

@@ -13,9 +13,7 @@ pub mod auth;
 pub mod authorize;
 pub mod caller;
 pub mod connection;
-pub mod error;
 pub mod extract;
-pub mod forward;
 pub mod lifetime;
 pub mod listeners;
 pub mod ndjson;
@@ -26,3 +24,5 @@ pub mod tls;
 pub mod token;
 pub mod validity;
 pub mod workloads;
+
+pub use rialto_node_workers::http::{error, forward};

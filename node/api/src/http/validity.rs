@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rialto_node_base::identity::Identity as PeerKey;
 use rialto_node_driver::handle::Handle;
-use rialto_protocol::api::ErrorCode;
+pub use rialto_node_workers::catch_up;
 use rialto_protocol::ledger::record::Signature;
 use rialto_protocol::model::token::{Authority, Grant};
 use rialto_protocol::view::{TokenChecker, TokenFault};
@@ -22,23 +22,6 @@ const AGE_MAX: Duration = Duration::from_millis(200);
 /// Parses a token and verifies its issuer's signature.
 pub fn verified(text: &str) -> Option<Grant> {
     Grant::from_text(text, |issuer, hash, signature| PeerKey::verify(issuer, hash, &Signature(*signature)))
-}
-
-/// Waits until a peer that has just started has had time to fetch the admissions and revocations that it missed.
-pub async fn catch_up(handle: &Handle) -> Result<(), Problem> {
-    let wait_ms = handle.read(|brain, now| brain.view(now).catch_up_ms()).await;
-    tokio::time::sleep(Duration::from_millis(wait_ms.ok_or_else(Problem::going_down)?)).await;
-    Ok(())
-}
-
-impl From<TokenFault> for Problem {
-    fn from(fault: TokenFault) -> Self {
-        let hint = match fault {
-            TokenFault::Invalid => "check that the token is complete and was created in this cluster",
-            _ => "ask an administrator for a new token; with single sign-on, run `rialto context login`",
-        };
-        Problem::new(ErrorCode::Unauthorized, fault.to_string()).hint(hint)
-    }
 }
 
 /// Decides whether tokens and namespaces are valid.

@@ -5,27 +5,13 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use futures::future::BoxFuture;
 use rialto_protocol::api::ErrorCode;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::rights::{RightsRequest, RightsResponse};
 
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::BODY_BYTES_MAX;
 use crate::http::forward::error_response;
 use crate::http::principal::Identity;
-
-/// Finds the voters of the lock group.
-pub trait Voters: Send + Sync + 'static {
-    /// Returns the voters that can be found, which may be none.
-    fn find(&self) -> BoxFuture<'_, Vec<PeerId>>;
-
-    /// Sends a request about the rights under a hard limit to a voter. An error is a message for users.
-    fn rights(&self, _request: RightsRequest) -> BoxFuture<'_, Result<RightsResponse, String>> {
-        Box::pin(async { Err("no voter is known".into()) })
-    }
-}
 
 /// Middleware that serves a request locally on a voter, and otherwise forwards it to one.
 pub async fn proxy_to_voter(api: Shared, request: Request, next: Next) -> Response {

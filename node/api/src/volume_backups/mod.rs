@@ -18,7 +18,6 @@ use axum::Json;
 use axum::extract::Request;
 use axum::http::Method;
 use axum::response::Response;
-use rialto_node_backups::restic::{self, Cause};
 use rialto_node_base::background;
 use rialto_protocol::api::{Envelope, ErrorCode, VolumeBackupLine, VolumeBackups};
 use rialto_protocol::model::namespace::unqualify;
@@ -27,6 +26,7 @@ use tokio::time::sleep;
 
 use crate::Shared;
 use crate::http::error::Problem;
+pub use crate::http::error::sentence;
 use crate::http::extract::{NoOptions, Options, Segment, Segments};
 use crate::http::ndjson::{Lines, stream_of};
 use crate::http::principal::Identity;
@@ -112,25 +112,4 @@ pub async fn download_dump(
     let permit = api.follower()?;
     let session = read::open_dump(&api, &name, &id).await?;
     Ok(bridge(&api, identity, permit, request, session))
-}
-
-impl From<restic::Error> for Problem {
-    fn from(error: restic::Error) -> Self {
-        let code = match error.cause {
-            Cause::NotInstalled => ErrorCode::NotSupported,
-            Cause::InvalidSecret => ErrorCode::Invalid,
-            Cause::WrongPassword | Cause::UnknownHostKey | Cause::Denied => ErrorCode::Denied,
-            Cause::Unreachable => ErrorCode::Unreachable,
-            Cause::NoRepository => ErrorCode::NotFound,
-            Cause::Locked | Cause::Full => ErrorCode::Conflict,
-            _ => ErrorCode::Internal,
-        };
-        Problem::new(code, error.message)
-    }
-}
-
-/// The message of an error with its hint.
-pub fn sentence(problem: &Problem) -> String {
-    let body = problem.body();
-    body.hint.as_ref().map_or(body.message.clone(), |hint| format!("{}; {hint}", body.message))
 }

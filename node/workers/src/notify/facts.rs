@@ -10,8 +10,10 @@ use rialto_operations::notify::DiskLevel;
 use rialto_protocol::view::View;
 use tokio::task::JoinHandle;
 
-use crate::Api;
-use crate::cluster::disk::MOUNT_POINTS;
+use crate::Context;
+
+/// The directories in the data directory that may be separate file systems.
+pub const MOUNT_POINTS: [&str; 4] = ["volumes", "executor", "executor/images", "executor/tasks"];
 
 /// The level of the data directory's fullest disk. A disk that hangs keeps its level, and delays no notification.
 #[derive(Default)]
@@ -43,9 +45,9 @@ fn measure(data: PathBuf, before: DiskLevel) -> DiskLevel {
 }
 
 /// The voters of the lock group, if this peer is one and knows a leader.
-pub fn led_voters(api: &Api) -> Vec<u64> {
+pub fn led_voters(context: &Context) -> Vec<u64> {
     // The channel closes when the replica stops.
-    let group = api.locks.as_ref().filter(|group| group.changes().has_changed().is_ok());
+    let group = context.locks.as_ref().filter(|group| group.changes().has_changed().is_ok());
     let status = group.map(|group| group.told()).filter(|status| status.votes() && status.leader != 0);
     status.map(|status| status.voters).unwrap_or_default()
 }

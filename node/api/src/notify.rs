@@ -1,14 +1,9 @@
-//! Notifications: the routes of their targets, and the background work that sends them.
-//!
-//! - `facts` measures what only this machine knows.
-//! - `work` drives the notifier and performs its deliveries.
-
-mod facts;
-mod work;
+//! The routes of the targets of notifications.
 
 use axum::Json;
 use rialto_node_base::identity::random;
 use rialto_node_outbound::Error;
+use rialto_node_workers::notify::{delete_secret, deliver};
 use rialto_operations::notify::{NotifyBody, NotifyMessage, NotifyRow, NotifyTargets, Target, rows};
 use rialto_protocol::api::{Envelope, ErrorCode};
 use rialto_protocol::event::{ClientRequest, Request};
@@ -18,10 +13,9 @@ use rialto_protocol::wire::PROTOCOL_POOL;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-pub use self::work::serve;
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options, Segment, switch};
-use crate::{Api, Shared, outbound};
+use crate::{Shared, outbound};
 
 type Answer<T> = Result<Json<Envelope<T>>, Problem>;
 
@@ -82,7 +76,7 @@ pub async fn add(
     if let Err(error) =
         api.handle.submit(ClientRequest::Setting(SettingChange::add(api.user(), &scope, &name, &target))).await
     {
-        delete_secret(&api, target.secret).await;
+        delete_secret(&api.context, target.secret).await;
         return Err(error.into());
     }
     row(&api, find(&api, scope, name).await?).await
@@ -93,7 +87,7 @@ pub async fn remove(api: Shared, Segment(name): Segment, Options(scope): Options
     let change = SettingChange::remove::<Target>(api.user(), &target.scope, &target.name);
     let (secret, before) = (target.value.secret.clone(), row(&api, target).await?);
     api.handle.submit(ClientRequest::Setting(change)).await?;
-    delete_secret(&api, secret).await;
+    delete_secret(&api.context, secret).await;
     Ok(before)
 }
 
@@ -102,7 +96,7 @@ pub async fn test(api: Shared, Segment(name): Segment, Options(scope): Options<N
     let target = find(&api, scope.of(&api)?, name).await?;
     let (tried, user) = (target.clone(), api.user());
     let message = api.read(move |view| NotifyMessage::test(&view, &tried, &user)).await?;
-    deliver(&api, &target.scope, &target.value.secret, &message).await.map_err(problem)?;
+    deliver(&api.context, &target.scope, &target.value.secret, &message).await.map_err(problem)?;
     row(&api, target).await
 }
 
@@ -114,20 +108,6 @@ async fn find(api: &Shared, scope: String, name: String) -> Result<Setting<Targe
 
 async fn row(api: &Shared, target: Setting<Target>) -> Answer<NotifyRow> {
     api.answer(move |view| Ok(NotifyRow::of(&view, target))).await
-}
-
-async fn delete_secret(api: &Api, secret: String) {
-    if let Err(error) = api.secrets.put(secret, None).await {
-        tracing::warn!(%error, "cannot delete the secret of a notification target");
-    }
-}
-
-/// Sends a message to the target whose settings are in `secret`.
-async fn deliver(api: &Api, scope: &str, secret: &str, message: &NotifyMessage) -> Result<(), Error> {
-    let unreadable = || Error::Unreachable("this machine cannot read the target's secret yet".into());
-    let value = api.secrets.read(secret.into()).await.ok().flatten().ok_or_else(unreadable)?;
-    let target: NotifyBody = serde_json::from_slice(&value).map_err(|_| unreadable())?;
-    rialto_node_notify::deliver(outbound::client(&api.handle, scope), &target, message).await
 }
 
 fn problem(error: Error) -> Problem {

@@ -10,7 +10,7 @@ use rialto_operations::outbound::{check, is_cluster_name, resolve};
 
 /// An HTTP client for a scope, which is a namespace or the empty string for the cluster. It follows the namespace's
 /// current policy, so a caller may keep it.
-pub(crate) fn client(handle: &Handle, scope: &str) -> Client {
+pub fn client(handle: &Handle, scope: &str) -> Client {
     Client::new(Arc::new(ScopeGuard { handle: handle.clone(), scope: scope.to_owned() }))
 }
 

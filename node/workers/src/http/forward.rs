@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -14,12 +14,12 @@ use rialto_node_base::background;
 use rialto_node_base::pool::Pool;
 use rialto_protocol::api::ErrorBody;
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::access::Scope;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_util::io::InspectReader;
 
-use super::caller::Caller;
 use super::error::Problem;
 
 /// Timeout for opening a stream, and default timeout for receiving the response head.
@@ -76,7 +76,7 @@ pub enum CallError {
     Refused(Problem),
 }
 
-/// Implements [`Peers`] on top of an [`Open`].
+/// Implements [`Peers`] on top of an [`Open`]. A request on a caller's behalf has the caller's [`Scope`] as an extension.
 pub struct Forward<O> {
     open: O,
     /// The streams to each peer that callers hold.
@@ -89,13 +89,13 @@ impl<O: Open> Forward<O> {
     }
 
     /// Opens a stream, which counts against the namespace of `caller` until it closes.
-    async fn open(&self, peer: PeerId, caller: Option<Arc<Caller>>) -> io::Result<Box<dyn Duplex>> {
+    async fn open(&self, peer: PeerId, caller: Option<Scope>) -> io::Result<Box<dyn Duplex>> {
         let Some(caller) = caller else { return self.open.open(peer).await };
         let pool = {
             let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
             streams.entry(peer).or_insert_with(|| Pool::new(STREAMS_MAX)).clone()
         };
-        let permit = pool.take(&caller.scope.namespace).await;
+        let permit = pool.take(&caller.namespace).await;
         let holds_permit = move |_: &[u8]| {
             let _permit = &permit;
         };
@@ -103,7 +103,7 @@ impl<O: Open> Forward<O> {
     }
 
     async fn send(&self, peer: PeerId, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
-        let caller = request.extensions_mut().remove::<Arc<Caller>>();
+        let caller = request.extensions_mut().remove::<Scope>();
         let opening = timeout(self.open.exchange_time(RESPONSE_TIMEOUT), self.open(peer, caller));
         let stream = opening.await.map_err(|_| CallError::TimedOut)??;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;

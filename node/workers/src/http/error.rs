@@ -3,9 +3,11 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use rialto_node_backups::restic::{self, Cause};
 use rialto_protocol::api::{ErrorBody, ErrorCode};
 use rialto_protocol::effect::RequestError;
-use rialto_protocol::view::LookupError;
+use rialto_protocol::framework::Refusal;
+use rialto_protocol::view::{LookupError, TokenFault};
 
 /// The maximum length of an error's message, hint and place, in characters. They may quote the request.
 const TEXT_CHARS_MAX: usize = 4_096;
@@ -114,6 +116,42 @@ impl From<LookupError> for Problem {
     }
 }
 
+impl From<TokenFault> for Problem {
+    fn from(fault: TokenFault) -> Self {
+        let hint = match fault {
+            TokenFault::Invalid => "check that the token is complete and was created in this cluster",
+            _ => "ask an administrator for a new token; with single sign-on, run `rialto context login`",
+        };
+        Problem::new(ErrorCode::Unauthorized, fault.to_string()).hint(hint)
+    }
+}
+
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Self {
+        let problem = Problem::new(refusal.code(), refusal.to_string());
+        match refusal {
+            Refusal::StaleEpoch { .. } => problem.at("epoch"),
+            Refusal::CursorTooOld | Refusal::CursorUnknown => problem.at("after"),
+            _ => problem,
+        }
+    }
+}
+
+impl From<restic::Error> for Problem {
+    fn from(error: restic::Error) -> Self {
+        let code = match error.cause {
+            Cause::NotInstalled => ErrorCode::NotSupported,
+            Cause::InvalidSecret => ErrorCode::Invalid,
+            Cause::WrongPassword | Cause::UnknownHostKey | Cause::Denied => ErrorCode::Denied,
+            Cause::Unreachable => ErrorCode::Unreachable,
+            Cause::NoRepository => ErrorCode::NotFound,
+            Cause::Locked | Cause::Full => ErrorCode::Conflict,
+            _ => ErrorCode::Internal,
+        };
+        Problem::new(code, error.message)
+    }
+}
+
 impl From<ErrorBody> for Problem {
     fn from(body: ErrorBody) -> Self {
         let status = StatusCode::from_u16(body.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -135,4 +173,10 @@ impl IntoResponse for Problem {
         response.extensions_mut().insert(self);
         response
     }
+}
+
+/// The message of an error with its hint.
+pub fn sentence(problem: &Problem) -> String {
+    let body = problem.body();
+    body.hint.as_ref().map_or(body.message.clone(), |hint| format!("{}; {hint}", body.message))
 }
