@@ -251,18 +251,6 @@ pub(super) fn select(view: View<'_>, name: &str, machine: Option<&str>) -> Resul
     })
 }
 
-impl From<NoVolume> for Problem {
-    fn from(none: NoVolume) -> Self {
-        let (message, next_step) = (none.to_string(), none.way_out());
-        let problem = match none {
-            NoVolume::Several { .. } => Problem::new(ErrorCode::Conflict, message),
-            NoVolume::Missing(name) => Problem::not_found(format!("volume {name}")),
-            NoVolume::GivenUp { .. } => Problem::new(ErrorCode::NotFound, message),
-        };
-        problem.at("volume").hint(next_step)
-    }
-}
-
 /// Rejects a peer's request for a remote volume. A peer's request is never forwarded again.
 pub(super) fn reject_if_forwarded(api: &Shared, identity: Identity, name: &str) -> Result<(), Problem> {
     match identity {

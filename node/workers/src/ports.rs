@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use rialto_node_driver::events::{EventLog, LoggedEvent};
+use rialto_node_driver::events::{EVENTS_MAX, EventLog, LoggedEvent};
 use rialto_protocol::api::EventRow;
 use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::base::time::rfc3339;

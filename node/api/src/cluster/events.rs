@@ -6,7 +6,6 @@ use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
 use rialto_node_base::background;
 use rialto_node_base::pool::Permit;
-use rialto_node_driver::events::EVENTS_MAX;
 use rialto_protocol::api::{EventRow, Events as EventRows};
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::namespace::unqualify;

@@ -13,10 +13,10 @@ use rialto_protocol::view::{LookupError, View};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options, Segment};
 use crate::http::validity::catch_up;
+use crate::{Invitation, Shared};
 
 /// Maximum validity of an invitation: one year.
 const TTL_SECONDS_MAX: u64 = 365 * 86_400;

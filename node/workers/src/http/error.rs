@@ -7,6 +7,7 @@ use rialto_node_backups::restic::{self, Cause};
 use rialto_protocol::api::{ErrorBody, ErrorCode};
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::framework::Refusal;
+use rialto_protocol::view::explain::NoVolume;
 use rialto_protocol::view::{LookupError, TokenFault};
 
 /// The maximum length of an error's message, hint and place, in characters. They may quote the request.
@@ -149,6 +150,18 @@ impl From<restic::Error> for Problem {
             _ => ErrorCode::Internal,
         };
         Problem::new(code, error.message)
+    }
+}
+
+impl From<NoVolume> for Problem {
+    fn from(none: NoVolume) -> Self {
+        let (message, next_step) = (none.to_string(), none.way_out());
+        let problem = match none {
+            NoVolume::Several { .. } => Problem::new(ErrorCode::Conflict, message),
+            NoVolume::Missing(name) => Problem::not_found(format!("volume {name}")),
+            NoVolume::GivenUp { .. } => Problem::new(ErrorCode::NotFound, message),
+        };
+        problem.at("volume").hint(next_step)
     }
 }
 
