@@ -4,15 +4,14 @@
 //! argument [`STANDING`], the line is a job of the standing forecast with its budget, and the result is a [`Checked`].
 
 use std::io;
-use std::process::Stdio;
 use std::time::Duration;
 
-use rialto_operations::forecast::{Budget, Findings};
+use rialto_node_workers::forecast::command;
+pub use rialto_node_workers::forecast::{Checked, STANDING};
 use rialto_protocol::api::{ErrorBody, ErrorCode, Explanation};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
 
 /// The limit on a forecast's wall time and CPU time.
 pub const TIME_MAX: Duration = Duration::from_secs(180);
@@ -21,13 +20,8 @@ pub const MEMORY_BYTES_MAX: u64 = 2 << 30;
 /// The most machines that one forecast can lose or add.
 pub const MACHINES_MAX: usize = 1_000;
 
-/// The argument that makes the child run a check of the standing forecast.
-pub const STANDING: &str = "--standing";
-/// The limit on the CPU time of such a check.
+/// The limit on the CPU time of a check of the standing forecast.
 pub const STANDING_CPU_MAX: Duration = Duration::from_secs(600);
-
-/// The findings of a check or its error, and the budget that it has left.
-pub type Checked = (Result<Findings, String>, Budget);
 
 /// The body of `POST /v1/foresee`. Machines join first, and are lost afterwards.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -113,14 +107,6 @@ pub(crate) async fn in_child(changes: &Changes, snapshot: Vec<u8>) -> Result<For
         let message = format!("the forecast failed ({}); it may need more than {limit} GiB of memory", output.status);
         Err(elsewhere(error(ErrorCode::Internal, message)))
     })
-}
-
-/// The child's command, with pipes for its input and output.
-pub(crate) fn command() -> Command {
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0("rialtod").arg("foresee").env_clear().kill_on_drop(true);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    command
 }
 
 async fn run_child(changes: &Changes, snapshot: Vec<u8>) -> io::Result<std::process::Output> {

@@ -10,6 +10,8 @@
 //! [`rialto_protocol::api::ErrorBody`]. A request that only another machine can serve is forwarded to it through
 //! [`Peers`], together with its caller.
 //!
+//! Building the router also starts the background work of [`rialto_node_workers`].
+//!
 //! When `closing` is cancelled, the listeners close, streaming clients are notified, and open requests get five seconds
 //! to finish.
 //!
@@ -20,7 +22,7 @@
 //! | `http` | Listeners, authentication, authorization, extractors, errors and forwarding |
 //! | `namespaces` | Namespaces, their quotas and their policies |
 //! | `tokens` | Users' tokens |
-//! | `audit` | The audit log: its middleware, its copies and its listing |
+//! | `audit` | The audit log: its middleware, its listing, and the receipt of copies |
 //! | `sign_on` | Identity providers, their rules, and signing in |
 //! | `shared` | The handlers' access to the brain, confined to the caller's namespace |
 //! | `pools` | The capacity that namespaces share |
@@ -31,14 +33,14 @@
 //! | `routing` | The routes of apps, their settings and their certificates |
 //! | `frameworks` | Frameworks, their groups, named tasks and events |
 //! | `tasks` | Task listings, logs, sessions and resource usage |
-//! | `forwarding` | The receivers of logs, and this machine's forwarder |
+//! | `forwarding` | The receivers of logs |
 //! | `images` | Image import, pull and transfer; registry credentials |
 //! | `files` | Copies of shipped content, and the placement of volumes before a deploy |
 //! | `locks` | The lock group, its sessions and its queues |
 //! | `cluster` | Machines, invitations, status, backups, rebalancing, local events and doctor |
 //! | `machine_pools` | Machine pools, the tasks of their providers, and their registers |
-//! | `upgrade` | Upgrades, and this machine's part in one |
-//! | `notify` | The targets of notifications, and the work that sends them |
+//! | `upgrade` | Upgrades and their packages |
+//! | `notify` | The targets of notifications |
 //! | `backup` | The format and encryption of backup files |
 //! | `certificates` | The cluster's TLS roots and the listener's certificates |
 //! | `metrics` | Metrics and service discovery for Prometheus |
@@ -46,7 +48,7 @@
 //! | `dashboard` | The dashboard's files, its overview and its forecasts |
 //! | `foresee` | The request and the result of a forecast, and the child process that computes it |
 //! | `host` | What the API does for the workers |
-//! | `forecast` | The standing forecast, and the worker that keeps it current |
+//! | `forecast` | The standing forecast |
 //! | `dependents` | The users of an object that is about to be removed |
 //! | `volume_restores` | Restores of volumes, also of those whose machine is down |
 //! | `volume_backups` | Backups of volumes to restic repositories, and their schedules |
@@ -255,13 +257,11 @@ struct Api {
     /// `None` if this machine runs no containers.
     snapshots: Option<Snapshots>,
     proxy: Option<Proxy>,
-    recent_traffic: routing::recent::Samples,
     watches: Watches,
     listings: confined_runs::Listings,
     terminals: tasks::terminal::Terminals,
     meter: usage::Meter,
     disk_meter: usage::DiskMeter,
-    history: usage::history::History,
     overview_pace: dashboard::overview::Pace,
     /// Held while a forecast runs.
     forecasting: tokio::sync::Mutex<()>,
@@ -274,7 +274,6 @@ struct Api {
     backups: volume_backups::Jobs,
     followers: sources::Followers,
     docker: docker::Cache,
-    forwarding: forwarding::Running,
     resolved_images: frameworks::ResolvedImages,
     /// Held from reading a namespace until writing it, so that concurrent changes at this peer lose nothing.
     namespace_edits: tokio::sync::Mutex<()>,
@@ -363,7 +362,7 @@ pub fn router_with(setup: Setup) -> Router {
     let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
-    let audit = audit::Audit::new(&state, enabled.operations);
+    let audit = audit::Audit::new(state.me, state.machine.clone(), enabled.operations.then_some(&state.here.data));
     let api = Arc::new_cyclic(|api: &Weak<Api>| Api {
         context: Arc::new(Context {
             handle: state.handle.clone(),
@@ -377,6 +376,11 @@ pub fn router_with(setup: Setup) -> Router {
             peers: state.peers.clone(),
             locks: state.locks.clone(),
             voters: state.voters.clone(),
+            has_network: state.network.is_some(),
+            audit: audit.clone(),
+            forwarding: Default::default(),
+            history: Default::default(),
+            recent_traffic: Default::default(),
             proxy: proxy.clone(),
             snapshots: snapshots.clone(),
             host: api.clone(),
@@ -385,13 +389,11 @@ pub fn router_with(setup: Setup) -> Router {
         certificates,
         snapshots,
         proxy,
-        recent_traffic: Default::default(),
         watches,
         listings: Default::default(),
         terminals: Default::default(),
         meter: usage::Meter::default(),
         disk_meter: Default::default(),
-        history: Default::default(),
         overview_pace: Default::default(),
         forecasting: Default::default(),
         last_measurement: Default::default(),
@@ -403,16 +405,11 @@ pub fn router_with(setup: Setup) -> Router {
         backups: Default::default(),
         followers: Default::default(),
         docker: docker::Cache::default(),
-        forwarding: Default::default(),
         resolved_images: Default::default(),
         namespace_edits: Default::default(),
     });
     rialto_node_workers::start(&api.context, enabled);
-    background::spawn(usage::history::sample_every_minute(Arc::downgrade(&api)));
     background::spawn(volume_backups::run_schedules(Arc::downgrade(&api)));
-    if api.proxy.is_some() {
-        background::spawn(api.closing.clone().run_until_cancelled_owned(routing::recent::sample(api.clone())));
-    }
     if enabled.cluster_backups {
         background::spawn(cluster::scheduled_backups::serve(api.clone()));
     }
@@ -420,11 +417,7 @@ pub fn router_with(setup: Setup) -> Router {
         background::spawn(machine_pools::serve(api.clone()));
     }
     if enabled.operations {
-        audit::start(&api);
-        background::spawn(upgrade::serve(api.clone()));
-        background::spawn(forwarding::serve(api.clone()));
         background::spawn(api.closing.clone().run_until_cancelled_owned(sources::serve(api.clone())));
-        background::spawn(forecast::serve(api.clone()));
     }
     let requests = api.requests.clone();
     let api = Shared::new(api, Arc::new(Caller::anonymous()));

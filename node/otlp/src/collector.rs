@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::time::{Duration, Instant, SystemTime};
-use std::{fs, io};
+use std::{fs, io, thread};
 
 use rialto_node_base::sys::process::wall_ms;
+use rialto_node_runner::{Name, succeeded, supervise_thread};
 use rialto_node_task::dir::TaskDir;
 use rialto_node_task::log_file::{self, FRAME_HEAD};
 use rialto_protocol::base::ids::TaskId;
@@ -73,8 +74,18 @@ impl Collector {
         Self { layout, machine, unnamed, buffers }
     }
 
-    /// Runs until the channel closes.
-    pub fn run(self, stop: &Receiver<()>) {
+    /// Starts the thread, which runs until the channel closes.
+    pub fn start(self, stop: Receiver<()>) -> io::Result<thread::JoinHandle<()>> {
+        supervise_thread(Name::LogForwarder, move || {
+            // A round that always panics never looks at the channel.
+            if stop.try_recv() == Err(TryRecvError::Empty) {
+                self.run(&stop);
+            }
+            Ok(())
+        })
+    }
+
+    fn run(&self, stop: &Receiver<()>) {
         // The first listing deletes the cursors of the tasks that have gone meanwhile.
         let stored = names_in(&self.layout.cursors()).unwrap_or_default();
         let mut tails: BTreeMap<String, Tail> = stored.into_iter().map(|claim| (claim, Tail::default())).collect();
@@ -97,6 +108,7 @@ impl Collector {
                     *tail = Tail { is_done: true, ..Tail::default() };
                 }
             }
+            succeeded();
             // A task that floods its log must not get a whole core.
             let pause = if is_behind { INTERVAL.min(began.elapsed()) } else { INTERVAL };
             if stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {

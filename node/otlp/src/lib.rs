@@ -26,13 +26,13 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::{fs, io, thread};
 
 use futures::future::BoxFuture;
-use rialto_node_base::background::{self, spawn_blocking};
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_outbound::Client;
 use rialto_node_task::dir::TaskDir;
 use rialto_node_task::forwarding::handover_dir;
 use rialto_operations::forwarding::ForwardingCounts;
 use rialto_protocol::base::ids::TaskId;
-use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 use collector::Collector;
 use spool::Spools;
@@ -121,7 +121,7 @@ pub struct Forwarder {
     machine: String,
     unnamed: BTreeMap<String, TaskId>,
     buffers: Buffers,
-    senders: BTreeMap<ReceiverId, (u64, AbortHandle)>,
+    senders: BTreeMap<ReceiverId, (u64, AbortOnDropHandle<()>)>,
     /// The collector ends when the channel closes.
     collector: Option<(mpsc::Sender<()>, thread::JoinHandle<()>)>,
 }
@@ -141,13 +141,7 @@ impl Forwarder {
 
     /// Sets the receivers, and deletes the buffers of all others.
     pub async fn configure(&mut self, receivers: BTreeMap<ReceiverId, Endpoint>) -> io::Result<()> {
-        self.senders.retain(|id, (version, sender)| {
-            let is_current = receivers.get(id).is_some_and(|endpoint| endpoint.version == *version);
-            if !is_current {
-                sender.abort();
-            }
-            is_current
-        });
+        self.senders.retain(|id, (version, _)| receivers.get(id).is_some_and(|endpoint| endpoint.version == *version));
         let (layout, ids) = (self.layout.clone(), receivers.keys().cloned().collect::<Vec<_>>());
         let prepare = move |spools: &mut Spools| {
             let dirs = [layout.cursors(), layout.spools(), layout.handed_over];
@@ -156,16 +150,15 @@ impl Forwarder {
         };
         self.buffers.access(prepare).await??;
         for (id, endpoint) in receivers {
-            self.senders.entry(id.clone()).or_insert_with(|| {
-                (endpoint.version, background::spawn(sender::run(self.buffers.clone(), id, endpoint)).abort_handle())
-            });
+            self.senders
+                .entry(id.clone())
+                .or_insert_with(|| (endpoint.version, sender::start(self.buffers.clone(), id, endpoint)));
         }
         if self.collector.is_none() {
             let collector =
                 Collector::new(self.layout.clone(), self.machine.clone(), self.unnamed.clone(), self.buffers.clone());
             let (keep, stop) = mpsc::channel();
-            let thread = thread::Builder::new().name("log-forwarder".into()).spawn(move || collector.run(&stop))?;
-            self.collector = Some((keep, thread));
+            self.collector = Some((keep, collector.start(stop)?));
         }
         Ok(())
     }
@@ -175,12 +168,6 @@ impl Forwarder {
         let thread = self.collector.take().map(|(_, thread)| thread);
         drop(self);
         let _ = spawn_blocking(move || thread.map(thread::JoinHandle::join)).await;
-    }
-}
-
-impl Drop for Forwarder {
-    fn drop(&mut self) {
-        self.senders.values().for_each(|(_, sender)| sender.abort());
     }
 }
 

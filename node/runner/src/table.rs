@@ -76,6 +76,17 @@ workers! {
 
     // Unattended operation, in `node/workers`.
     Notifications "notifications" "sends notifications",
+    Upgrade "upgrade" "takes this machine through an upgrade",
+    Forecast "forecast" "keeps the standing forecast current",
+    AuditSettings "audit-settings" "follows the machines, the namespaces and the retention for the audit log",
+    AuditWriter "audit-writer" "writes the audit log to the disk",
+    AuditCopies "audit-copies" "copies the audit log to other machines, and deletes its old files",
+    LogReceivers "log-receivers" "applies the settings of the log receivers",
+    LogForwarder "log-forwarder" "copies the output of tasks to the buffers of the log receivers",
+    LogSender "log-sender" "sends buffered lines to a log receiver",
+    UsageHistory "usage-history" "samples the use of CPU and memory each minute",
+    RouteTraffic "route-traffic" "samples the request counters of the proxy",
+    AppWatches "app-watches" "passes changes of apps to the requests that wait for them",
 
     // The users of system tasks, in `node/workers`.
     Sources "sources" "deploys apps from Git repositories",

@@ -14,9 +14,11 @@ use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::view::View;
 use tokio_util::sync::CancellationToken;
 
+use crate::audit::Audit;
 use crate::http::error::Problem;
 use crate::http::forward::Peers;
 use crate::ports::{Events, Inviter, SecretStore, Voters};
+use crate::{forwarding, traffic, usage};
 
 /// The workers' dependencies, and the state that they share with the API's handlers.
 #[doc(hidden)]
@@ -37,6 +39,12 @@ pub struct Context {
     /// This peer's lock group replica, or `None` if it failed to start.
     pub locks: Option<rialto_locks_service::Group>,
     pub voters: Arc<dyn Voters>,
+    /// Whether tasks have their own addresses.
+    pub has_network: bool,
+    pub audit: Arc<Audit>,
+    pub forwarding: forwarding::Running,
+    pub history: usage::History,
+    pub recent_traffic: traffic::Samples,
     pub proxy: Option<Proxy>,
     /// `None` if this machine runs no containers.
     pub snapshots: Option<Snapshots>,

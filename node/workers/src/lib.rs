@@ -1,20 +1,31 @@
 //! The background work behind the API's features. Each worker runs under [`rialto_node_runner`].
 //!
 //! This crate is internal to `rialto-node`. The API fills in a `Context`, implements `Host`, and calls `start`.
-//! A module has the same path as its routes in the API, because both have one log target.
+//! A module's log target is its path below `rialto_node::api`, so a module that logs keeps its path.
 //!
 //! | Module | Contents |
 //! |---|---|
 //! | `context`, `ports` | What workers get from the peer and from the API |
+//! | `audit` | The entries of the audit log, their writer and their copies |
+//! | `upgrade` | This machine's part in an upgrade |
+//! | `forecast` | The standing forecast |
+//! | `forwarding` | This machine's log forwarder |
+//! | `usage`, `traffic` | Samples of resource use, and of the proxy's requests |
 //! | `notify` | The delivery of notifications |
 //! | `http` | The API's error type, and requests to other peers |
 //! | `outbound` | The guard for connections to the addresses that users name |
 
+pub mod audit;
 mod context;
+pub mod forecast;
+pub mod forwarding;
 pub mod http;
 pub mod notify;
 pub mod outbound;
 pub mod ports;
+pub mod traffic;
+mod upgrade;
+pub mod usage;
 
 use std::sync::Arc;
 
@@ -34,7 +45,13 @@ pub struct Enabled {
 /// Starts the workers. Must be called within a tokio runtime.
 #[doc(hidden)]
 pub fn start(context: &Arc<Context>, enabled: Enabled) {
+    usage::start(context);
+    traffic::start(context);
     if enabled.operations {
         notify::start(context);
+        audit::start(context);
+        upgrade::agent::start(context);
+        forwarding::start(context);
+        forecast::worker::start(context);
     }
 }

@@ -1,52 +1,15 @@
-//! Sends the audit log's files to other machines, receives theirs, and deletes the old ones.
-
-use std::io;
-use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+//! `POST /v1/audit/copies`, which receives parts of other machines' files.
 
 use axum::Json;
 use axum::body::Body;
-use axum::http::Request;
-use futures::future::join_all;
-use rialto_node_audit::Store;
-use rialto_node_base::sys::process::wall_ms;
-use rialto_operations::audit::{Copier, REQUEST_BYTES_MAX, Segment, Span};
-use rialto_protocol::api::{Envelope, ErrorCode};
-use rialto_protocol::base::codec::{decode, encode};
-use rialto_protocol::base::ids::PeerId;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use rialto_node_workers::audit::copies::{self, AuditCopies};
+use rialto_operations::audit::REQUEST_BYTES_MAX;
+use rialto_protocol::api::Envelope;
 
-use super::{Audit, Cluster};
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{NoOptions, Options, read_body};
-use crate::http::forward::{CallError, Peers, parse, succeeded};
 use crate::http::principal::Identity;
-
-/// The pause after a round. The entries of that time share the next request.
-const BATCH_PAUSE: Duration = Duration::from_millis(100);
-/// The interval at which files are checked against the retention.
-const PRUNE_INTERVAL_MS: u64 = 3_600_000;
-/// The time for a whole exchange with a holder.
-const SEND_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A part of a file. The body of a request is a list of them in CBOR.
-#[derive(Serialize, Deserialize)]
-struct Piece {
-    file: String,
-    offset: u64,
-    #[serde(with = "serde_bytes")]
-    bytes: Vec<u8>,
-}
-
-/// The response of `POST /v1/audit/copies`.
-#[derive(Serialize, Deserialize, JsonSchema)]
-pub struct AuditCopies {
-    /// The length of each file on the holder's disk, in the order of the request.
-    lengths: Vec<u64>,
-}
 
 pub async fn receive(
     api: Shared,
@@ -57,97 +20,6 @@ pub async fn receive(
     if !matches!(identity, Identity::Peer(_)) {
         return Err(Problem::invalid("only peers send copies of the audit log"));
     }
-    let malformed = || Problem::invalid("cannot parse the copies").at("body");
-    let pieces: Vec<Piece> =
-        decode(&read_body(body, 2 * REQUEST_BYTES_MAX as usize).await?).map_err(|_| malformed())?;
-    let stored = api.audit.with_store(move |store| {
-        let accept = |piece: &Piece| {
-            let length = store.accept(&Segment::parse(&piece.file).ok_or_else(malformed)?, piece.offset, &piece.bytes);
-            length.map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot store the copy: {error}")))
-        };
-        pieces.iter().map(accept).collect::<Result<Vec<u64>, Problem>>()
-    });
-    let lengths = stored.await.ok_or_else(Problem::going_down)?;
-    api.audit.stored.notify_one();
-    api.answer_with(AuditCopies { lengths: lengths? }).await
-}
-
-/// Runs for as long as the API exists. Without files it only waits.
-pub async fn run(audit: Arc<Audit>, me: PeerId, peers: Weak<dyn Peers>) {
-    let (Some(store), mut cluster) = (audit.store.clone(), audit.cluster.subscribe()) else { return };
-    let (mut copier, started) = (Copier::new(me), Instant::now());
-    let now = move || started.elapsed().as_millis() as u64;
-    loop {
-        let Cluster { up, retention, .. } = cluster.borrow_and_update().clone();
-        let has_files = !store.lock().await.files().is_empty();
-        audit.has_files.send_if_modified(|known| std::mem::replace(known, has_files) != has_files);
-        let planned_at = now();
-        if let Some((retention, up)) = retention.zip(up).filter(|_| has_files) {
-            let planned = audit.with_store(move |store| {
-                store.prune(retention.horizon(wall_ms()));
-                let plan = copier.plan(store.files(), &up, planned_at);
-                (plan.into_iter().map(|(holder, spans)| (holder, read(store, spans))).collect::<Vec<_>>(), copier)
-            });
-            let Some((requests, returned)) = planned.await else { return };
-            copier = returned;
-            let Some(peers) = peers.upgrade() else { return };
-            if exchange(&*peers, &mut copier, requests, now).await {
-                continue;
-            }
-            sleep(BATCH_PAUSE).await;
-        }
-        let wait_ms = copier.retry_at(planned_at).map_or(PRUNE_INTERVAL_MS, |at| at.saturating_sub(now()));
-        tokio::select! {
-            () = audit.stored.notified() => {}
-            _ = cluster.changed() => {}
-            () = sleep(Duration::from_millis(wait_ms)), if has_files => {}
-        }
-    }
-}
-
-fn read(store: &mut Store, spans: Vec<Span>) -> Vec<(Segment, Piece)> {
-    let piece = |(segment, range): Span| {
-        let offset = range.start;
-        let bytes = if range.is_empty() { Vec::new() } else { store.read(&segment, range)? };
-        Some((segment.clone(), Piece { file: segment.to_string(), offset, bytes }))
-    };
-    spans.into_iter().filter_map(piece).collect()
-}
-
-/// Sends the requests of one round. Returns whether the next round is due at once.
-async fn exchange(
-    peers: &dyn Peers,
-    copier: &mut Copier,
-    requests: Vec<(PeerId, Vec<(Segment, Piece)>)>,
-    now: impl Fn() -> u64,
-) -> bool {
-    let mut sending = Vec::new();
-    for (holder, pieces) in requests.into_iter().filter(|(_, pieces)| !pieces.is_empty()) {
-        let (segments, pieces): (Vec<Segment>, Vec<Piece>) = pieces.into_iter().unzip();
-        let has_data = pieces.iter().any(|piece| !piece.bytes.is_empty());
-        let sent = timeout(SEND_TIMEOUT, send(peers, holder, pieces));
-        sending.push(async move { (holder, segments, has_data, sent.await.unwrap_or(Err(CallError::TimedOut))) });
-    }
-    let has_sent = !sending.is_empty();
-    for (holder, segments, has_data, answer) in join_all(sending).await {
-        match answer {
-            Ok(lengths) => {
-                copier.confirm(holder, segments.into_iter().zip(lengths));
-                if has_data {
-                    copier.succeed(holder);
-                }
-            }
-            Err(error) => {
-                tracing::debug!(%error, %holder, "cannot copy the audit log");
-                copier.fail(holder, now());
-            }
-        }
-    }
-    has_sent
-}
-
-async fn send(peers: &dyn Peers, holder: PeerId, pieces: Vec<Piece>) -> Result<Vec<u64>, CallError> {
-    let request = Request::post("/v1/audit/copies").body(Body::from(encode(&pieces))).map_err(io::Error::other)?;
-    let AuditCopies { lengths } = parse(succeeded(peers.call(holder, request).await?).await?).await?;
-    if lengths.len() == pieces.len() { Ok(lengths) } else { Err(io::Error::from(io::ErrorKind::InvalidData).into()) }
+    let body = read_body(body, 2 * REQUEST_BYTES_MAX as usize).await?;
+    api.answer_with(copies::receive(&api.audit, &body).await?).await
 }

@@ -12,8 +12,7 @@ use axum::response::Response;
 use rialto_operations::audit::{AuditResult, Recording, action};
 use rialto_protocol::api::session::UPGRADE;
 
-use super::trail::Unfinished;
-use super::{Audit, Trail, facts, streams};
+use super::{Audit, Trail, Unfinished, facts, streams};
 use crate::http::auth::Transport;
 use crate::http::caller::Credential;
 use crate::http::error::Problem;

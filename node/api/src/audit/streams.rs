@@ -5,8 +5,7 @@ use futures::StreamExt;
 use rialto_protocol::api::session::{Decoder, Frame};
 use tokio_util::io::{InspectReader, InspectWriter};
 
-use super::Trail;
-use super::trail::Unfinished;
+use super::{Trail, Unfinished};
 use crate::http::forward::Duplex;
 
 /// The start of a line that is examined. It holds the line's kind and an exit code.

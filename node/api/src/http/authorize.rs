@@ -82,7 +82,12 @@ pub async fn authorize(State(authorizer): State<Arc<Authorizer>>, mut request: R
         Ok(caller) => Arc::new(caller),
         Err(problem) => return problem.into_response(),
     };
-    Trail::of(request.extensions()).admit(&caller, rule.access);
+    let is_for_cluster = match rule.access {
+        Access::Namespace(_) => false,
+        Access::AnyNamespace(_) => caller.is_cluster_admin && !caller.names_namespace,
+        Access::Public | Access::Cluster => true,
+    };
+    Trail::of(request.extensions()).namespace(if is_for_cluster { "" } else { &caller.scope.namespace });
     if let Some(connection) = request.extensions().get::<Connection>()
         && let Err(problem) = connection.assign(&authorizer.connections, &caller)
     {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use futures::stream::{self, StreamExt};
+use rialto_node_workers::traffic::RecentRequests;
 use rialto_protocol::api::{Envelope, RouteList};
 use rialto_protocol::base::ids::PeerId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::recent::RecentRequests;
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{NoOptions, Options, switch};
@@ -54,7 +54,8 @@ pub async fn traffic(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope
 
 async fn own(api: &Shared) -> MachineTraffic {
     let Some(proxy) = &api.proxy else { return MachineTraffic::default() };
-    let mut routes = proxy.counters().await.map(|counters| api.recent_traffic.until(&counters)).unwrap_or_default();
+    let mut routes =
+        proxy.counters().await.map(|counters| api.context.recent_traffic.until(&counters)).unwrap_or_default();
     routes.retain(|id, _| id.split('/').next() == Some(api.namespace()));
     MachineTraffic { routes }
 }

@@ -2,5 +2,4 @@
 
 pub mod certificates;
 pub mod list;
-pub mod recent;
 pub mod settings;

@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use rialto_node_base::background;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::updates::Scope;
+use rialto_node_runner::{Failure, Name, succeeded, supervise};
 use rialto_protocol::api::TaskRow;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::AppSpec;
@@ -20,8 +21,9 @@ use rialto_protocol::view::explain::Subject;
 use rialto_protocol::view::{ClaimAt, TaskFilter, View};
 use rialto_protocol::{Brain, Now};
 use tokio::sync::{Notify, watch};
-use tokio::task::AbortHandle;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::progress::{has_ended, is_wanted};
 use crate::confined_runs;
@@ -87,7 +89,7 @@ type Latest = Option<Arc<AppSnapshot>>;
 /// The registry of watched apps.
 pub struct Watches {
     inner: Arc<Inner>,
-    task: AbortHandle,
+    _task: AbortOnDropHandle<()>,
 }
 
 struct Inner {
@@ -126,13 +128,13 @@ impl Watcher {
 }
 
 impl Watches {
-    /// Starts the task that takes the snapshots.
+    /// Starts the task that takes the snapshots. It outlasts `closing`, because open requests do too.
     pub fn new(handle: Handle) -> Self {
         let (apps, followed) = Default::default();
         let inner = Inner { handle, apps, followed, snapshots: Arc::default(), subscribed: Notify::new() };
         let inner = Arc::new(inner);
-        let task = background::spawn(inner.clone().run()).abort_handle();
-        Self { inner, task }
+        let task = supervise(Name::AppWatches, &CancellationToken::new(), inner.clone(), |inner| Box::pin(inner.run()));
+        Self { inner, _task: AbortOnDropHandle::new(task) }
     }
 
     /// Subscribes to an app, or to a name from [`scope_of`]. Returns `None` if the peer is shutting down.
@@ -140,14 +142,14 @@ impl Watches {
     pub async fn watch(&self, namespace: &str, app: &str, follows: bool) -> Option<Watcher> {
         let app = qualify(namespace, app);
         let _mark = follows.then(|| {
-            let mut followed = self.inner.followed.lock().expect("the lock is not poisoned");
+            let mut followed = self.inner.followed.lock().unwrap_or_else(PoisonError::into_inner);
             let entry = followed.entry(app.clone()).or_default();
             let mark = entry.upgrade().unwrap_or_default();
             *entry = Arc::downgrade(&mark);
             mark
         });
         let latest = {
-            let mut apps = self.inner.apps.lock().expect("the lock is not poisoned");
+            let mut apps = self.inner.apps.lock().unwrap_or_else(PoisonError::into_inner);
             let sender = apps.entry(app.clone()).or_insert_with(|| watch::channel(None).0);
             sender.subscribe()
         };
@@ -155,12 +157,6 @@ impl Watches {
         // This one-time read uses `read` instead of `watch`, so that it does not delay change notifications.
         let mut snapshots = self.inner.handle.read(self.inner.snapshot_reader(vec![app])).await?;
         snapshots.pop().map(|seen| Watcher { seen: Arc::new(seen), latest, _mark })
-    }
-}
-
-impl Drop for Watches {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 
@@ -175,11 +171,12 @@ impl Inner {
         }
     }
 
-    async fn run(self: Arc<Self>) {
+    /// The first round covers every earlier change, so a restart misses none.
+    async fn run(&self) -> Result<(), Failure> {
         let mut changes = self.handle.changes();
         let (mut last_count, mut lookup_at) = (0, Instant::now());
         loop {
-            self.followed.lock().expect("the lock is not poisoned").retain(|_, mark| mark.strong_count() > 0);
+            self.followed.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, mark| mark.strong_count() > 0);
             if self.handle.confines_runs() && lookup_at <= Instant::now() {
                 lookup_at = Instant::now() + LOOKUP_INTERVAL;
                 self.look_up_followed();
@@ -194,6 +191,7 @@ impl Inner {
                 let Some(snapshots) = self.handle.watch(self.snapshot_reader(affected.clone())).await else { break };
                 self.publish(affected, snapshots);
             }
+            succeeded();
             tokio::select! {
                 // A new watcher has its own first snapshot and needs only later changes.
                 () = self.subscribed.notified() => {}
@@ -202,11 +200,12 @@ impl Inner {
             }
         }
         // Closing the channels notifies the remaining watchers of the shutdown.
-        self.apps.lock().expect("the lock is not poisoned").clear();
+        self.apps.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        Ok(())
     }
 
     fn look_up_followed(&self) {
-        for stored in self.followed.lock().expect("the lock is not poisoned").keys() {
+        for stored in self.followed.lock().unwrap_or_else(PoisonError::into_inner).keys() {
             let (handle, stored) = (self.handle.clone(), stored.clone());
             background::spawn(async move {
                 let (namespace, name) = unqualify(&stored);
@@ -217,13 +216,13 @@ impl Inner {
 
     /// Returns whether there are no watchers, and the watched apps that `scope` affects.
     fn watched(&self, scope: &Scope) -> (bool, Vec<String>) {
-        let mut apps = self.apps.lock().expect("the lock is not poisoned");
+        let mut apps = self.apps.lock().unwrap_or_else(PoisonError::into_inner);
         apps.retain(|_, sender| sender.receiver_count() > 0);
         (apps.is_empty(), apps.keys().filter(|app| scope.holds(app_of(app))).cloned().collect())
     }
 
     fn publish(&self, watched: Vec<String>, snapshots: Vec<AppSnapshot>) {
-        let apps = self.apps.lock().expect("the lock is not poisoned");
+        let apps = self.apps.lock().unwrap_or_else(PoisonError::into_inner);
         for (app, now) in watched.iter().zip(snapshots) {
             if let Some(sender) = apps.get(app) {
                 sender.send_replace(Some(Arc::new(now)));

@@ -9,6 +9,7 @@ use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use rialto_node_base::sys::load::{CpuMeter, memory_used};
 use rialto_node_base::sys::process::wall_ms;
+use rialto_node_workers::usage::{MachinePoint, Selection, allocated};
 use rialto_protocol::api::{ErrorCode, MachineRow};
 use rialto_protocol::model::Resources;
 use rialto_protocol::view::Eligible;
@@ -16,7 +17,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::COLLECT_TIMEOUT;
-use super::history::Selection;
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{NoOptions, Options, Segment};
@@ -30,25 +30,6 @@ const WINDOW: Duration = Duration::from_secs(1);
 pub struct MachineUsage {
     /// One point for each minute of the last hour in which the machine's peer ran, oldest first, and one for now.
     points: Vec<MachinePoint>,
-}
-
-/// The CPU and the memory of a machine at one time.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct MachinePoint {
-    /// In ms since 1970.
-    pub at: u64,
-    /// The reservations of all its tasks.
-    pub allocated: Resources,
-    /// The use of the tasks in the caller's namespaces.
-    pub used: Resources,
-    /// The use of all its processes. Only a cluster administrator gets it.
-    pub host: Option<Resources>,
-}
-
-/// The CPU and the memory that a machine's tasks reserve.
-pub(super) fn allocated(row: &MachineRow) -> Resources {
-    let cpu_millis = row.cpu_millis.saturating_sub(row.cpu_millis_free);
-    Resources::of(cpu_millis, row.memory_bytes.saturating_sub(row.memory_bytes_free))
 }
 
 pub async fn read(
@@ -100,7 +81,7 @@ async fn measure(api: &Shared, row: &MachineRow) -> Result<MachineUsage, Problem
     for (_, amounts) in by_namespace?.iter().filter(|(namespace, _)| selection.has(namespace)) {
         used.add(amounts);
     }
-    let mut points = api.history.of_machine(&selection, is_admin);
+    let mut points = api.context.history.of_machine(&selection, is_admin);
     let at = wall_ms();
     points.retain(|point| point.at < at);
     points.push(MachinePoint { at, allocated: allocated(row), used, host });

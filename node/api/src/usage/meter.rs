@@ -1,10 +1,10 @@
 //! Measures the CPU and memory that each namespace's tasks use on this machine.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rialto_node_executor::UsageSample;
-use rialto_protocol::model::Resources;
+pub use rialto_node_workers::usage::Used;
+use rialto_node_workers::usage::by_namespace;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -14,9 +14,6 @@ use crate::http::error::Problem;
 /// The time over which the CPU use is averaged, in ms. A result is also reused for this long.
 const WINDOW_MS: u64 = 1_000;
 const WINDOW: Duration = Duration::from_millis(WINDOW_MS);
-
-/// The measured use, by namespace.
-pub type Used = BTreeMap<String, Resources>;
 
 /// Holds the last result, so that the cost of measuring does not grow with the number of requests.
 #[derive(Default)]
@@ -43,30 +40,5 @@ async fn measure(api: &Api) -> Result<Used, Problem> {
     let first = UsageSample::new(first);
     sleep(WINDOW).await;
     let second = UsageSample::new(api.containers.usage().await);
-    by_namespace(api, &first, &second, WINDOW_MS).await
-}
-
-/// Sums the use between two samples that are `window_ms` apart.
-pub(super) async fn by_namespace(
-    api: &Api,
-    first: &UsageSample,
-    second: &UsageSample,
-    window_ms: u64,
-) -> Result<Used, Problem> {
-    let tasks = second.since(first).map(|(task, millis)| {
-        // A task without a first sample started within the window.
-        let millis = millis.unwrap_or(task.cpu_us / task.ran_ms.max(window_ms));
-        (task.claim, Resources::of(millis, task.memory_bytes))
-    });
-    let tasks: Vec<_> = tasks.collect();
-    let used = api.handle.read(move |brain, now| {
-        let (view, mut used) = (brain.view(now), Used::new());
-        for (claim, amounts) in tasks {
-            if let Some(task) = view.own_task(&claim) {
-                used.entry(task.app.namespace.clone()).or_default().add(&amounts);
-            }
-        }
-        used
-    });
-    used.await.ok_or_else(Problem::going_down)
+    by_namespace(&api.context, &first, &second, WINDOW_MS).await
 }

@@ -1,7 +1,7 @@
 //! `GET /v1/usage`: each namespace's allocation, quota, share and measured use.
 //!
 //! `meter` measures this machine's tasks and `disk` their data, and `tree` sums the measurements of many machines.
-//! `history` keeps the samples of the last hour, and `machine` reports those of one machine. `advice` recommends
+//! `history` reports the samples of the last hour, and `machine` those of one machine. `advice` recommends
 //! reservations.
 
 pub mod advice;
@@ -18,6 +18,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Body;
 use axum::http::{Request, header};
+use rialto_node_workers::usage::Selection;
 use rialto_protocol::api::{ClusterUsage, Envelope};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::resources::DISK_BYTES;
@@ -30,7 +31,6 @@ use crate::http::extract::{self, NoOptions, Options};
 use crate::http::forward::{CallError, parse, succeeded};
 use crate::{Api, Shared};
 pub(super) use disk::DiskMeter;
-use history::Selection;
 pub(super) use meter::Meter;
 use tree::Totals;
 
@@ -117,7 +117,7 @@ async fn measure_with(
         tree::collect(others, within, leaf_timeout, |peer, rest, within| ask(api, peer, rest, within, history));
     let own = async {
         match history {
-            Some(selection) => Ok(api.history.used(selection)),
+            Some(selection) => Ok(api.context.history.used(selection)),
             None => measure_here(api).await,
         }
     };

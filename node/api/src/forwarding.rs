@@ -1,10 +1,9 @@
-//! The routes of log receivers. `service` runs this machine's forwarder.
-
-mod service;
+//! The routes of log receivers.
 
 use axum::Json;
 use futures::stream::{self, StreamExt};
 use rialto_node_base::identity::random;
+use rialto_node_workers::forwarding;
 use rialto_operations::forwarding::{LogReceiver, LogReceiverRow, LogReceiverSpec, LogReceivers};
 use rialto_protocol::api::{Envelope, ErrorCode};
 use rialto_protocol::event::{ClientRequest, Request};
@@ -13,7 +12,6 @@ use rialto_protocol::wire::PROTOCOL_POOL;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-pub use self::service::{Running, serve};
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options, Segment, switch};
@@ -69,7 +67,7 @@ async fn own(api: &Shared) -> Result<LogReceivers, Problem> {
         let of_cluster = if sees_cluster { view.settings_in::<LogReceiver>(CLUSTER) } else { Vec::new() };
         [of_cluster, view.settings_in(view.current_namespace())].concat()
     });
-    let (settings, all) = (settings.await?, api.forwarding.status().await);
+    let (settings, all) = (settings.await?, api.context.forwarding.status().await);
     let mut list = LogReceivers::default();
     for setting in settings {
         let mut row = LogReceiverRow::new(setting.name, setting.scope == CLUSTER, &setting.value.spec);
@@ -126,10 +124,10 @@ async fn add_in(
     }
     let (since, old_copy) = existing.map_or((now, None), |old| (old.value.since, old.value.secret_copy));
     let mut receiver = LogReceiver::new(spec, api.namespace().into(), since);
-    let client =
-        service::client(api, scope, &receiver).map_err(|error| Problem::invalid(error.to_string()).at("ca"))?;
+    let client = forwarding::client(&api.context, scope, &receiver)
+        .map_err(|error| Problem::invalid(error.to_string()).at("ca"))?;
     client.check(&receiver.spec.url).await.map_err(|error| Problem::invalid(error.to_string()).at("url"))?;
-    let headers = service::headers(api, &receiver).await;
+    let headers = forwarding::headers(&api.context, &receiver).await;
     let headers = headers.map_err(|message| Problem::invalid(message).at("headers_secret"))?;
     if scope == CLUSTER && receiver.spec.headers_secret.is_some() {
         store_copy(api, &name, &mut receiver, &headers).await?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rialto_node_audit::Store;
 use rialto_node_base::sys::process::wall_ms;
+use rialto_node_runner::{Failure, Name, failed, succeeded, supervise};
 use rialto_operations::audit::{AuditEntry, Lane};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -20,8 +21,20 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The interval at which open summaries are checked.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(15);
 
-pub async fn run(audit: Arc<Audit>, closing: CancellationToken) {
-    let (mut is_failing, mut is_last) = (false, false);
+pub fn start(audit: Arc<Audit>, closing: CancellationToken) {
+    let never = CancellationToken::new();
+    supervise(Name::AuditWriter, &never, (audit, closing), |(audit, closing)| Box::pin(run(audit, closing)));
+}
+
+async fn run(audit: &Arc<Audit>, closing: &CancellationToken) -> Result<(), Failure> {
+    let mut is_failing = false;
+    let mut is_last = false;
+    if audit.journal().is_empty() {
+        succeeded();
+    } else {
+        // The run before a panic may have taken the signal.
+        audit.recorded.notify_one();
+    }
     loop {
         let is_busy = !audit.journal().is_empty();
         tokio::select! {
@@ -31,12 +44,12 @@ pub async fn run(audit: Arc<Audit>, closing: CancellationToken) {
         }
         is_last = closing.is_cancelled();
         let own = audit.clone();
-        let Some(written) = audit.with_store(move |store| write(&own, store, is_last)).await else { return };
+        let written = audit.with_store(move |store| write(&own, store, is_last)).await?;
         if let Err(error) = &written {
             audit.write_failures.fetch_add(1, Ordering::Relaxed);
-            if !is_failing {
-                tracing::warn!(%error, "cannot write the audit log; its entries wait in memory");
-            }
+            failed(format!("cannot write the audit log; its entries wait in memory: {error}"));
+        } else {
+            succeeded();
         }
         is_failing = written.is_err();
         closing.run_until_cancelled(sleep(if is_failing { RETRY_PAUSE } else { BATCH_PAUSE })).await;

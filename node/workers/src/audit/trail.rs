@@ -12,8 +12,6 @@ use uuid::Uuid;
 
 use super::Audit;
 use super::facts::clean;
-use crate::http::authorize::Access;
-use crate::http::caller::Caller;
 
 /// No further fact is added to a detail of this length.
 const DETAIL_BYTES_MAX: usize = 1_024;
@@ -24,7 +22,7 @@ const DETAIL_BYTES_MAX: usize = 1_024;
 #[derive(Clone, Default)]
 pub struct Trail(Option<Arc<Mutex<Draft>>>);
 
-pub(super) struct Draft {
+pub struct Draft {
     audit: Arc<Audit>,
     id: Uuid,
     pub entry: AuditEntry,
@@ -39,7 +37,7 @@ pub(super) struct Draft {
 }
 
 impl Trail {
-    pub(super) fn new(audit: Arc<Audit>, action: String, address: String, recording: Recording) -> Self {
+    pub fn new(audit: Arc<Audit>, action: String, address: String, recording: Recording) -> Self {
         let mut entry = AuditEntry::default();
         (entry.action, entry.address, entry.count) = (action, address, 1);
         let (id, scope) = (Uuid::now_v7(), Scope::default());
@@ -53,7 +51,7 @@ impl Trail {
     }
 
     /// Uses the draft, unless it is finished.
-    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Draft) -> T) -> Option<T> {
+    pub fn with<T>(&self, work: impl FnOnce(&mut Draft) -> T) -> Option<T> {
         let mut draft = self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         (draft.entry.result == AuditResult::Started).then(|| work(&mut draft))
     }
@@ -133,16 +131,6 @@ impl Trail {
         });
     }
 
-    /// Selects the namespace of a request that is authorized.
-    pub fn admit(&self, caller: &Caller, access: Access) {
-        let is_for_cluster = match access {
-            Access::Namespace(_) => false,
-            Access::AnyNamespace(_) => caller.is_cluster_admin && !caller.names_namespace,
-            Access::Public | Access::Cluster => true,
-        };
-        self.namespace(if is_for_cluster { "" } else { &caller.scope.namespace });
-    }
-
     /// Records that the action has started, so that a crash cannot hide it.
     pub fn save(&self) {
         self.edit(|draft| {
@@ -157,7 +145,7 @@ impl Trail {
         self.end(if is_ok { AuditResult::Ok } else { AuditResult::Failed });
     }
 
-    pub(super) fn end(&self, result: AuditResult) {
+    pub fn end(&self, result: AuditResult) {
         self.edit(|draft| {
             draft.entry.result = result;
             if draft.recording != Recording::Never || result == AuditResult::Refused {
@@ -198,7 +186,8 @@ impl Draft {
 }
 
 /// Ends an entry as disconnected if it is dropped before the result is known.
-pub(super) struct Unfinished(pub Trail);
+#[doc(hidden)]
+pub struct Unfinished(pub Trail);
 
 impl Drop for Unfinished {
     fn drop(&mut self) {

@@ -5,11 +5,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rialto_node_proxy::counters::{Counters, LATENCY_BOUNDS_MS, RouteCounters};
+use rialto_node_runner::{Failure, Name, succeeded, supervise};
 use rialto_protocol::api::RouteTraffic;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Api;
+use crate::Context;
 
 const WINDOW_MS: u64 = 60_000;
 const INTERVAL: Duration = Duration::from_secs(15);
@@ -33,16 +34,25 @@ type Sample = (u64, BTreeMap<String, RouteCounters>);
 #[derive(Default)]
 pub struct Samples(Mutex<Vec<Sample>>);
 
+pub(crate) fn start(context: &Arc<Context>) {
+    if context.proxy.is_some() {
+        supervise(Name::RouteTraffic, &context.closing, context.clone(), |context| Box::pin(sample(context)));
+    }
+}
+
 /// Samples the counters while the proxy runs, and does nothing otherwise.
-pub async fn sample(api: Arc<Api>) {
-    let Some(proxy) = &api.proxy else { return };
+async fn sample(context: &Context) -> Result<(), Failure> {
+    let Some(proxy) = &context.proxy else { return Ok(()) };
     let mut status = proxy.status();
+    succeeded();
     while status.wait_for(|status| status.is_running).await.is_ok() {
         if let Some(counters) = proxy.counters().await {
-            api.recent_traffic.add(counters);
+            context.recent_traffic.add(counters);
+            succeeded();
         }
         tokio::time::sleep(INTERVAL).await;
     }
+    Ok(())
 }
 
 impl Samples {

@@ -1,6 +1,4 @@
-//! The routes of the standing forecast. `worker` keeps its answer current.
-
-mod worker;
+//! The routes of the standing forecast.
 
 use axum::Json;
 use rialto_operations::forecast::{ForecastSetting, MODE, StandingForecast, standing};
@@ -8,7 +6,6 @@ use rialto_protocol::api::Envelope;
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::setting::{CLUSTER, SettingChange};
 
-pub use self::worker::serve;
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options};

@@ -1,10 +1,4 @@
-//! Upgrades: their routes, and this machine's part in one.
-//!
-//! - `agent` takes this machine through its steps.
-//! - `health` observes what works on this machine.
-
-mod agent;
-mod health;
+//! The routes of upgrades.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,7 +21,6 @@ use tokio::fs::File;
 use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 
-pub use self::agent::serve;
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options, Segment, check_length};

@@ -37,7 +37,7 @@ const INVITATION_PREFIX: &str = "rialto1.";
 const HIDDEN: &str = "(hidden)";
 
 /// Shortens a text, replaces its control characters, and ends it before a token.
-pub fn clean(text: &str) -> String {
+pub(super) fn clean(text: &str) -> String {
     let token = [TOKEN_PREFIX, INVITATION_PREFIX].into_iter().filter_map(|prefix| find_token(text, prefix)).min();
     let end = token.unwrap_or(text.len());
     let kept = (0..=end.min(TEXT_BYTES_MAX)).rev().find_map(|end| text.get(..end)).unwrap_or_default();
@@ -139,7 +139,7 @@ impl Trail {
     }
 
     /// Adds the listed parameters of a query, and notes its namespace.
-    pub(super) fn query(&self, query: &str) {
+    pub fn query(&self, query: &str) {
         let find = |key: &str| {
             let mut pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "true")));
             pairs.find(|pair| pair.0 == key).map(|pair| pair.1).filter(|value| is_plain(value))

@@ -6,31 +6,32 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rialto_node_base::background::spawn_blocking;
+use rialto_node_runner::{Failure, Name, succeeded, supervise};
 use rialto_operations::forecast::{self, Answer, Budget, Facts, Findings, Job, NAME, SETTLE_MS, Settling};
 use rialto_protocol::effect::Note;
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::setting::{CLUSTER, SettingChange};
 use rialto_protocol::rights::{Operation, RightsRequest};
-use rialto_protocol::view::View;
 use rialto_protocol::view::snapshot::Snapshot;
 use tokio::time::{sleep, timeout};
 
-use crate::Api;
-use crate::foresee::{Checked, STANDING, command};
+use super::{Checked, STANDING, command};
+use crate::Context;
 
 /// The interval at which the worker compares the voters, the rights and the disks, whose changes wake nobody.
 const FACTS_INTERVAL: Duration = Duration::from_secs(30);
 /// The CPU time that is charged for a child that ended without a result, in ms. It delays the next one by minutes.
 const FAILURE_CPU_MS: u64 = 15_000;
 
-/// Runs until the peer shuts down.
-pub async fn serve(api: Arc<Api>) {
-    let mut worker = Worker { api: &api, began: Instant::now(), budget: Budget::default(), accounted: Instant::now() };
-    api.closing.run_until_cancelled(worker.take_turns()).await;
+pub fn start(context: &Arc<Context>) {
+    let began = Instant::now();
+    let worker = Worker { context: context.clone(), began, budget: Budget::default(), accounted: began };
+    supervise(Name::Forecast, &context.closing, worker, |worker| Box::pin(worker.take_turns()));
 }
 
-struct Worker<'a> {
-    api: &'a Api,
+/// The budget outlives a panic, so that restarts cannot exceed it.
+struct Worker {
+    context: Arc<Context>,
     began: Instant,
     budget: Budget,
     /// The time up to which `budget` is current.
@@ -46,53 +47,48 @@ struct Inputs {
     job: Job,
 }
 
-/// Waits until this peer has become the worker, or has ceased to be it. Like all functions here, it returns `None` if
-/// the brain has stopped.
-async fn turn(api: &Api, begins: bool) -> Option<()> {
+/// Waits until this peer has become the worker, or has ceased to be it.
+async fn turn(context: &Context, begins: bool) -> Result<(), Failure> {
     loop {
-        let changed = api.handle.cluster_change();
-        let is_worker = api.handle.watch(|brain, now| {
-            let view = brain.view(now);
-            (forecast::is_on(&view) && view.is_worker_for(NAME), view.awaits_first_contact())
-        });
-        match is_worker.await? {
-            (is_worker, _) if is_worker == begins => return Some(()),
+        let changed = context.handle.cluster_change();
+        let is_worker =
+            context.watch(|view| (forecast::is_on(&view) && view.is_worker_for(NAME), view.awaits_first_contact()));
+        let seen = is_worker.await?;
+        succeeded();
+        match seen {
+            (is_worker, _) if is_worker == begins => return Ok(()),
             (_, true) => sleep(Duration::from_secs(1)).await,
-            (_, false) => changed.await.then_some(())?,
+            (_, false) => changed.await.then_some(()).ok_or(Failure::Closed)?,
         }
     }
 }
 
-async fn read<T: Send + 'static>(api: &Api, read: impl FnOnce(&View<'_>) -> T + Send + 'static) -> Option<T> {
-    api.handle.read(move |brain, now| read(&brain.view(now))).await
-}
-
-impl Worker<'_> {
-    async fn take_turns(&mut self) -> Option<()> {
-        let api = self.api;
+impl Worker {
+    async fn take_turns(&mut self) -> Result<(), Failure> {
+        let context = self.context.clone();
         loop {
-            turn(api, true).await?;
+            turn(&context, true).await?;
             // The end of the turn kills a child that is running.
             tokio::select! {
-                ended = turn(api, false) => ended?,
+                ended = turn(&context, false) => ended?,
                 stopped = self.keep_current() => stopped?,
             }
         }
     }
 
-    async fn keep_current(&mut self) -> Option<()> {
-        let (mut changes, mut settling) = (self.api.handle.changes(), Settling::default());
+    async fn keep_current(&mut self) -> Result<(), Failure> {
+        let (mut changes, mut settling) = (self.context.handle.changes(), Settling::default());
         loop {
             self.account(0);
             sleep(Duration::from_millis(SETTLE_MS.max(self.budget.rest_ms()))).await;
             changes.mark_unchanged();
-            let (digest, last) = read(self.api, |view| (view.placement_digest(), forecast::latest(view))).await?;
+            let (digest, last) = self.context.read(|view| (view.placement_digest(), forecast::latest(&view))).await?;
             let last = last.filter(|last| last.digest == digest);
             if last.is_none() && !settling.is_due(self.began.elapsed().as_millis() as u64, digest) {
                 continue;
             }
             settling = Settling::default();
-            let facts = facts(self.api).await?;
+            let facts = facts(&self.context).await?;
             // A failure to read the facts is published once, and leaves an answer for the same cluster in place.
             let is_current = |last: Answer| facts.as_ref().ok().is_none_or(|facts| last.facts == Some(facts.digest()));
             if last.is_some_and(is_current) {
@@ -100,6 +96,7 @@ impl Worker<'_> {
             } else {
                 self.check(facts).await?;
             }
+            succeeded();
         }
     }
 
@@ -109,15 +106,15 @@ impl Worker<'_> {
     }
 
     /// Runs one check, and publishes its answer.
-    async fn check(&mut self, facts: Result<Facts, String>) -> Option<()> {
+    async fn check(&mut self, facts: Result<Facts, String>) -> Result<(), Failure> {
         let (known, mut facts_digest) = (facts.clone().unwrap_or_default(), facts.as_ref().ok().map(Facts::digest));
-        let inputs = self.api.handle.read(move |brain, now| {
+        let inputs = self.context.handle.read(move |brain, now| {
             let view = brain.view(now);
             let job = Job::new(&view, known);
             let snapshot = job.has_services.then(|| view.snapshot());
             Inputs { as_of: now.wall, digest: view.placement_digest(), snapshot, job }
         });
-        let Inputs { as_of, digest, snapshot, job } = inputs.await?;
+        let Inputs { as_of, digest, snapshot, job } = inputs.await.ok_or(Failure::Closed)?;
         let found = match (facts, snapshot) {
             (Err(error), _) => Err(error),
             (Ok(_), None) => Ok(job.first_findings()),
@@ -129,19 +126,19 @@ impl Worker<'_> {
         if let Err(error) = &found {
             tracing::info!(%error, "the standing forecast has no answer");
         }
-        let published = self.api.handle.read(move |brain, now| {
+        let published = self.context.handle.read(move |brain, now| {
             let view = brain.view(now);
             let answer = Answer::new(&view, as_of, digest, facts_digest, found);
             (answer.news(&view), answer, now.wall)
         });
-        let (news, answer, at) = published.await?;
+        let (news, answer, at) = published.await.ok_or(Failure::Closed)?;
         let report = SettingChange::report(CLUSTER, NAME, Some(&answer));
-        if let Err(error) = self.api.handle.submit(ClientRequest::Setting(report)).await {
+        if let Err(error) = self.context.handle.submit(ClientRequest::Setting(report)).await {
             tracing::warn!(%error, "cannot publish the standing forecast");
         } else if let Some(text) = news {
-            self.api.events.record(Note { what: "forecast", subject: "cluster".into(), text }, at);
+            self.context.events.record(Note { what: "forecast", subject: "cluster".into(), text }, at);
         }
-        Some(())
+        Ok(())
     }
 
     /// Runs the child, which keeps to the budget by itself.
@@ -180,24 +177,25 @@ async fn run_child(line: Vec<u8>, snapshot: Snapshot) -> io::Result<Checked> {
 }
 
 /// Asks the lock group for its voters and for the rights under hard limits.
-async fn facts(api: &Api) -> Option<Result<Facts, String>> {
-    let ((up, down), limited) = read(api, |view| {
-        let limited = view.namespaces().filter(|namespace| namespace.quota.hard);
-        (view.members_by_state(), limited.map(|namespace| namespace.name.clone()).collect::<Vec<_>>())
-    })
-    .await?;
+async fn facts(context: &Context) -> Result<Result<Facts, String>, Failure> {
+    let ((up, down), limited) = context
+        .read(|view| {
+            let limited = view.namespaces().filter(|namespace| namespace.quota.hard);
+            (view.members_by_state(), limited.map(|namespace| namespace.name.clone()).collect::<Vec<_>>())
+        })
+        .await?;
     let mut facts = Facts::default();
-    facts.voters = api.voters.find().await.into_iter().collect();
+    facts.voters = context.voters.find().await.into_iter().collect();
     if facts.voters.is_empty() && down.is_empty() {
-        return Some(Err("no voter of the lock group answers".into()));
+        return Ok(Err("no voter of the lock group answers".into()));
     }
     if facts.has_quorum(|voter| up.contains(voter)) {
         for namespace in limited {
-            match api.voters.rights(RightsRequest::new(&namespace, Operation::List)).await {
+            match context.voters.rights(RightsRequest::new(&namespace, Operation::List)).await {
                 Ok(listed) => facts.rights.insert(namespace, listed.accounts),
-                Err(error) => return Some(Err(format!("cannot read the rights of namespace {namespace}: {error}"))),
+                Err(error) => return Ok(Err(format!("cannot read the rights of namespace {namespace}: {error}"))),
             };
         }
     }
-    Some(Ok(facts))
+    Ok(Ok(facts))
 }

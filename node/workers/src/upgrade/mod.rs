@@ -1,0 +1,4 @@
+//! This machine's part in an upgrade.
+
+pub mod agent;
+mod health;
