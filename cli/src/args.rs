@@ -229,7 +229,7 @@ pub struct Ps {
     /// Show only this app, service or task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
     pub name: Option<String>,
-    /// Show all finished tasks that are retained (for one hour).
+    /// Show all finished tasks that are retained (for one hour), including system tasks.
     #[arg(short, long)]
     pub all: bool,
     /// Show the tasks of every namespace that you have access to.

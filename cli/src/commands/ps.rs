@@ -4,14 +4,14 @@ use std::net::IpAddr;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use rialto_client::{Client, Error};
-use rialto_protocol::api::{CountedTasks, Envelope, ErrorCode, TaskRow};
+use rialto_protocol::api::{CountedTasks, Envelope, ErrorCode, TaskRow, has_ended};
 use rialto_protocol::model::options::Tier;
 use rialto_protocol::model::ports::numbers_text;
 use serde::Serialize;
 use serde_json::json;
 
 use super::{framework, watch};
-use crate::args::Ps;
+use crate::args::{Format, Ps};
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
 use crate::output::{Output, one_line, report};
@@ -37,6 +37,16 @@ fn listed(tasks: &CountedTasks) -> Vec<Listed<'_>> {
     rows.map(|row| Listed { row, tier: tasks.spare.contains(&row.task).then_some(Tier::Spare) }).collect()
 }
 
+/// Drops the finished system tasks from a table without `--all`. Returns whether there were any.
+fn hide_system_tasks(tasks: &mut CountedTasks, format: Format, all: bool) -> bool {
+    let before = tasks.list.tasks.len();
+    if format == Format::Table && !all {
+        let is_hidden = |row: &TaskRow| tasks.system.contains(&row.task) && (has_ended(row) || row.lost);
+        tasks.list.tasks.retain(|row| !is_hidden(row));
+    }
+    tasks.list.tasks.len() < before
+}
+
 /// The cell of the column `TIER`, which is empty for an ordinary task.
 pub fn tier_cell(tier: Option<Tier>) -> String {
     if tier == Some(Tier::Spare) { "spare".into() } else { String::new() }
@@ -58,7 +68,8 @@ async fn show_all_namespaces(client: &Client, out: Output, ps: &Ps) -> Result<()
     let answers: Vec<_> = stream::iter(queries).buffered(QUERIES_MAX).try_collect().await?;
     watch::clear(out, ps.watch)?;
     let (mut objects, mut lines) = (Vec::new(), Vec::new());
-    for (namespace, answer) in answers.into_iter().flatten() {
+    for (namespace, mut answer) in answers.into_iter().flatten() {
+        hide_system_tasks(&mut answer.data, out.format, ps.all);
         answer.data.list.remarks.iter().for_each(|remark| report(format!("{namespace}: {}", one_line(remark))));
         for row in &listed(&answer.data) {
             let mut object = json!(row);
@@ -78,7 +89,7 @@ async fn show(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
     if ps.all_namespaces {
         return show_all_namespaces(client, out, ps).await;
     }
-    let answer = client.counted_tasks(ps.name.as_deref(), ps.all).await?;
+    let mut answer = client.counted_tasks(ps.name.as_deref(), ps.all).await?;
     watch::clear(out, ps.watch)?;
     if answer.data.list.tasks.is_empty() {
         match ps.name.as_deref().map(Name::of) {
@@ -93,6 +104,9 @@ async fn show(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
                 report(format!("{} has no tasks", name.whole));
             }
         }
+    }
+    if hide_system_tasks(&mut answer.data, out.format, ps.all) && answer.data.list.tasks.is_empty() {
+        report("there are only finished system tasks; add --all to list them");
     }
     answer.data.list.remarks.iter().for_each(|remark| report(one_line(remark)));
     out.data(&listed(&answer.data), || rows(&answer))
@@ -226,5 +240,12 @@ mod tests {
         assert_eq!(lines, [false, true, false, false, false]);
         let objects = json!(listed(&answer.data));
         assert!(objects[0]["tier"] == "spare" && objects[1].get("tier").is_none(), "{objects}");
+
+        answer.data.system = ["run-3f9a2c71d0.run.1", "shop.db.1", "shop.web.1"].map(String::from).into();
+        assert!(!hide_system_tasks(&mut answer.data, Format::Json, false));
+        assert!(!hide_system_tasks(&mut answer.data, Format::Table, true));
+        assert!(hide_system_tasks(&mut answer.data, Format::Table, false));
+        let left: Vec<&str> = answer.data.list.tasks.iter().map(|row| row.task.as_str()).collect();
+        assert_eq!(left, ["job.work.1", "shop.db.1", "shop.web.1"]);
     }
 }

@@ -43,7 +43,7 @@ impl Label {
             scope: Scope { namespace: namespace.into(), incarnation: options.namespace_incarnation },
             task: task.clone(),
             bytes_max: options.log_bytes_max,
-            is_internal: options.backup.is_some() || options.provider.is_some(),
+            is_internal: options.has_system_mark(),
         })
     }
 }

@@ -1,5 +1,7 @@
 //! Tests a brain through [`Brain::step`] alone, as a driver uses it.
 
+mod system_tasks;
+
 use super::*;
 use crate::base::ids::ChangeId;
 use crate::effect::{BadInput, ClientReply, Reply};

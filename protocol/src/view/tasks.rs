@@ -17,10 +17,15 @@ use crate::model::{ClaimState, Mode, Outcome};
 use crate::steward::array;
 use crate::view::{Reach, View};
 
-/// The number of finished tasks that are listed by default.
+/// The number of finished tasks that are listed by default. System tasks count separately, so they displace no others.
 const FINISHED_SHOWN: usize = 100;
 /// By default, finished tasks are listed for this many ms.
 const FINISHED_MS: u64 = 3_600_000;
+
+/// A claim outlasts the spec of its app. Every other task needs some CPU and memory.
+fn is_of_system_task(entry: &ClaimEntry) -> bool {
+    entry.claim.need.0.is_empty()
+}
 
 /// Selects tasks by app, service and slot.
 #[derive(Clone, Debug, Default)]
@@ -148,7 +153,14 @@ impl View<'_> {
         let now = self.now.wall;
         finished.order_by_cached_key(|one| (Reverse(one.ended_at(now)), one.task()));
         if !filter.all {
-            finished.truncate(FINISHED_SHOWN);
+            let mut ordinary = 0;
+            let mut system = 0;
+            finished.retain(|one| {
+                let is_system = matches!(one, Finished::Claim(entry) if is_of_system_task(entry));
+                let count = if is_system { &mut system } else { &mut ordinary };
+                *count += 1;
+                *count <= FINISHED_SHOWN
+            });
             finished.retain(|one| now.saturating_sub(one.ended_at(now)) < FINISHED_MS);
         }
         live.extend(finished.into_iter().map(|one| match one {
@@ -164,6 +176,14 @@ impl View<'_> {
         }));
         live.order_by(|one, other| place(one).cmp(&place(other)));
         live
+    }
+
+    /// The names of the system tasks among the `rows` of one app or of all.
+    pub fn system_tasks(&self, app: Option<&str>, rows: &[TaskRow]) -> BTreeSet<String> {
+        let claimed = self.claims_of(app).filter(|entry| is_of_system_task(entry)).map(|entry| &entry.claim.task.app);
+        let defined = self.living_of(app).filter(|(_, document)| document.spec.has_system_mark()).map(|(app, _)| app);
+        let apps: BTreeSet<&String> = claimed.chain(defined).map(|app| &app.name).collect();
+        rows.iter().filter(|row| apps.contains(&row.app)).map(|row| row.task.clone()).collect()
     }
 
     /// The ended claim that an outcome belongs to, if it still exists. A superseded copy of the same attempt does not

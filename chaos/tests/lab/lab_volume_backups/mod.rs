@@ -2,6 +2,7 @@
 
 mod databases;
 mod faults;
+mod reserved;
 pub mod servers;
 
 use std::fs;

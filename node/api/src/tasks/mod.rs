@@ -82,6 +82,7 @@ pub async fn list(
         let filter = TaskFilter { app, service, slot, all };
         let mut counted = CountedTasks::new(Tasks { tasks: view.tasks(&filter), remarks }, view.restarts(&filter));
         counted.spare = view.spare_tasks(filter.app.as_deref(), &counted.list.tasks);
+        counted.system = view.system_tasks(filter.app.as_deref(), &counted.list.tasks);
         Ok(counted)
     })
     .await

@@ -140,7 +140,7 @@ fn check_service(service: &ServiceSpec) -> Result<(), Fault> {
     if let Some((field, message)) = service.container.fault() {
         return fault(&format!(".container.{field}"), message);
     }
-    if service.container.options().backup.is_some() && !service.is_backup_task() {
+    if service.container.options().backup.is_some() {
         return fault(".container.network.task.backup", "only a peer can define a backup task".into());
     }
     if service.is_provider_task() {

@@ -36,12 +36,15 @@ pub struct CountedTasks {
     /// The names of the listed tasks that are spare.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub spare: BTreeSet<String>,
+    /// The names of the listed tasks in which a peer runs `git`, restic or a pool's provider.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub system: BTreeSet<String>,
 }
 
 impl CountedTasks {
     /// Combines a list with its numbers of restarts.
     pub fn new(list: Tasks, restarts: BTreeMap<String, u32>) -> Self {
-        Self { list, restarts: Some(restarts), spare: BTreeSet::new() }
+        Self { list, restarts: Some(restarts), spare: BTreeSet::new(), system: BTreeSet::new() }
     }
 }
 

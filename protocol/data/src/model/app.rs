@@ -218,9 +218,9 @@ pub enum OnLost {
 impl ServiceSpec {
     /// The resources that a machine reserves for one task, including fixed host ports. CPU and memory come from the
     /// reservations, else from the limits, else from the defaults. A spare task needs them in the spare dimensions.
-    /// With `resources: auto`, the steward sets them.
+    /// With `resources: auto`, the steward sets them. A system task needs nothing.
     pub fn need(&self) -> Resources {
-        if self.is_provider_task() {
+        if self.is_system_task() {
             return Resources::default();
         }
         let mut need = self.reservations.clone();

@@ -1,6 +1,6 @@
-//! The task in which restic runs: a single run of the image `host` in the namespace of a volume.
+//! The [system task](super::system_task) of restic: a single run of the image `host` in the namespace of a volume.
 //!
-//! The namespace's network rules, bind permissions and quotas apply to it. It needs no permission for the image `host`,
+//! The namespace's network rules and bind permissions apply to it. It needs no permission for the image `host`,
 //! because its specification is fixed and only waits. The daemon runs restic in it through sessions, which it refuses to
 //! the namespace's users.
 
@@ -13,8 +13,7 @@ use super::{AppSpec, Container, OnLost, Resources, Restart, ServiceSpec, TaskOpt
 
 /// Ends when its input closes, or has been silent for two minutes. The task therefore ends with the daemon that uses it.
 const WAIT: &str = r#"while [ -n "$(timeout 120 head -c 1)" ]; do :; done"#;
-/// The reservation is small, so that a backup fits beside the tasks that it protects. It also sets the share of a busy
-/// CPU: half that of a task without a reservation. With much less, restic could not derive its key in time.
+/// Only an older steward reserves these amounts. Without them, it would reserve the task's limits or the defaults.
 const CPU_MILLIS: u64 = 50;
 const MEMORY_BYTES: u64 = 16 << 20;
 

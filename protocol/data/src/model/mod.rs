@@ -24,7 +24,7 @@
 //! - Pools of machines that grow and shrink: [`machine_pool`].
 //! - The network segments of a machine, and which pairs encrypt: [`place`].
 //! - The measured use of tasks: [`sample`]. Tasks that run in what others do not use: `spare`.
-//! - The task that runs a pool's provider: [`provider_task`].
+//! - The tasks that a peer runs for itself: [`system_task`]. That of a pool's provider: [`provider_task`].
 //! - Queue order: [`rank`]. The variables and restarts of gangs: `gang`.
 //! - What a machine carries out: [`desired_network`] and [`lease`]. The names of slots: [`slot`].
 //! - Units in messages: `format`.
@@ -110,6 +110,7 @@ pub mod slot;
 pub mod snapshots;
 #[doc(hidden)]
 pub mod spare;
+pub mod system_task;
 pub mod task;
 #[doc(hidden)]
 pub mod template;

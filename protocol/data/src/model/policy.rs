@@ -10,6 +10,7 @@ use super::network::NetworkMode;
 use super::placement::{PRIORITY_MAX, TIME_MS_MAX};
 use super::resources::{CPU_MILLIS, MEMORY_BYTES, Resources};
 use super::route_names::{ALL_DOMAINS, domain, unless_normal};
+use super::system_task;
 
 /// The permission to run the host's own programs.
 pub const HOST_IMAGE: &str = "image=host";
@@ -111,6 +112,9 @@ impl Policy {
         let mut limits = service.limits.clone();
         for (name, amount) in self.default_limits.0.iter().filter(|(name, _)| service.limits.get(name) == 0) {
             limits.set(name, service.reservations.get(name).max(*amount));
+        }
+        if service.is_system_task() && limits.get(MEMORY_BYTES) == 0 {
+            limits.set(MEMORY_BYTES, system_task::MEMORY_BYTES_DEFAULT);
         }
         limits
     }

@@ -1,6 +1,6 @@
 //! The task in which a pool's provider answers one request.
 //!
-//! A pool grows when the cluster is full, so this task reserves nothing. Only a peer can define one.
+//! A pool grows when the cluster is full, so this is a [system task](super::system_task).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

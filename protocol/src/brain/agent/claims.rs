@@ -367,9 +367,9 @@ impl Agent {
             command: award.command.clone(),
             environment,
             limits: award.limits.clone(),
-            // A sidecar's reservation is part of its owner's, so it does not tell the sidecar's weight. A provider
+            // A sidecar's reservation is part of its owner's, so it does not tell the sidecar's weight. A system task
             // has no reservation.
-            reserved_cpu_millis: match award.container.network.sidecar || award.container.options().provider.is_some() {
+            reserved_cpu_millis: match award.container.network.sidecar || award.container.options().has_system_mark() {
                 true => DEFAULT_CPU_MILLIS,
                 false => claim.need.as_ordinary().get(CPU_MILLIS),
             },

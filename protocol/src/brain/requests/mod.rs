@@ -383,8 +383,23 @@ impl Requests {
 /// Makes the checks that every change to an app must pass.
 fn check_change(env: &Env, origin: &Origin, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
     fits(env, app, edit)?;
+    check_system_task(env, app, edit)?;
     resources::check_policy(env, &origin.by, app, edit)?;
     check_isolation(env, app, &origin.change, edit)
+}
+
+/// Refuses to change or revive a system task, because no quota would count the result.
+fn check_system_task(env: &Env, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
+    let is_refused = match edit {
+        Edit::Delete | Edit::Replicas { replicas: 0, .. } => false,
+        Edit::Again(spec) if spec.has_system_mark() => true,
+        _ => env.state.documents().get(app).is_some_and(|document| document.spec.has_system_mark()),
+    };
+    if is_refused {
+        let name = &app.name;
+        return Err(RequestError::Denied(format!("{name} is a system task, so you can only stop or remove it")));
+    }
+    Ok(())
 }
 
 /// Carries the restart counters over to a new spec. An app file does not contain them and must not reset them.
