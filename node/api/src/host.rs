@@ -1,10 +1,27 @@
 //! What the API does for the workers.
 
-use futures::future::BoxFuture;
-use rialto_node_executor::Usage;
-use rialto_node_workers::Host;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use crate::Api;
+use futures::future::BoxFuture;
+use rialto_node_backups::restic::{Restic, Saved};
+use rialto_node_backups::snapshots::Progress;
+use rialto_node_executor::Usage;
+use rialto_node_workers::sources::Fetched;
+use rialto_node_workers::{Answer, Host};
+use rialto_operations::sources::Refusal;
+use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::model::AppSpec;
+use rialto_protocol::model::namespace::unqualify;
+use rialto_protocol::model::system_task::SystemKind;
+use rialto_protocol::view::{ClaimAt, RecoveryTurn};
+
+use crate::cluster::scheduled_backups::contents;
+use crate::machine_pools::runnable;
+use crate::sources::deploy;
+use crate::tasks::sessions::{open_attach, open_exec};
+use crate::volume_restores::from::restore_from;
+use crate::{Api, Duplex, Problem, Shared};
 
 impl Host for Api {
     fn certificate_validity(&self) -> Option<(u64, u64)> {
@@ -13,5 +30,77 @@ impl Host for Api {
 
     fn task_usage(&self) -> BoxFuture<'_, Vec<Usage>> {
         self.containers.usage()
+    }
+
+    fn exec<'a>(self: Arc<Self>, namespace: &'a str, user: &'a str, claim: ClaimId) -> Answer<'a, Box<dyn Duplex>> {
+        Box::pin(async move { open_exec(&Shared::of_daemon(self, namespace, user), &claim.hex()).await })
+    }
+
+    fn attach<'a>(self: Arc<Self>, namespace: &'a str, user: &'a str, claim: ClaimId) -> Answer<'a, Box<dyn Duplex>> {
+        Box::pin(async move { open_attach(&Shared::of_daemon(self, namespace, user), &claim.hex()).await })
+    }
+
+    fn wait_for_claims<'a>(
+        &'a self,
+        namespace: &'a str,
+        app: &'a str,
+        is_done: fn(&[ClaimAt]) -> bool,
+    ) -> Answer<'a, Vec<ClaimAt>> {
+        Box::pin(async move {
+            let mut watcher = self.watches.watch(namespace, app, true).await.ok_or_else(Problem::going_down)?;
+            while !is_done(&watcher.seen.claims) {
+                if !watcher.changed().await {
+                    return Err(Problem::going_down());
+                }
+            }
+            Ok(watcher.seen.claims.clone())
+        })
+    }
+
+    fn resolve_provider<'a>(self: Arc<Self>, namespace: &'a str, app: &'a str, spec: AppSpec) -> Answer<'a, AppSpec> {
+        Box::pin(async move {
+            runnable(&Shared::of_daemon(self, namespace, SystemKind::Provider.author()), app, spec).await
+        })
+    }
+
+    fn deploy_commit<'a>(
+        self: Arc<Self>,
+        namespace: &'a str,
+        author: &'a str,
+        fetched: Fetched,
+    ) -> BoxFuture<'a, Result<Vec<String>, Refusal>> {
+        Box::pin(async move { deploy::deploy(&self, namespace, author, fetched).await })
+    }
+
+    fn roll_back<'a>(
+        self: Arc<Self>,
+        namespace: &'a str,
+        author: &'a str,
+        app: &'a str,
+        revision: &'a str,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move { deploy::restore(&self, namespace, author, app, revision).await })
+    }
+
+    fn store_cluster<'a>(
+        &'a self,
+        restic: &'a Restic,
+        passphrase: String,
+        with_images: bool,
+    ) -> Answer<'a, (Saved, BTreeSet<String>)> {
+        Box::pin(contents::store(self, restic, passphrase, with_images))
+    }
+
+    fn recover_volume<'a>(
+        self: Arc<Self>,
+        turn: &'a RecoveryTurn,
+        source: Answer<'a, Box<dyn Duplex>>,
+        progress: &'a Progress,
+    ) -> Answer<'a, ()> {
+        Box::pin(async move {
+            let api = Shared::of_daemon(self, unqualify(&turn.volume).0, "the recovery of the cluster");
+            let note = |note: String| tracing::info!(volume = turn.volume, "{note}");
+            restore_from(&api, &turn.plan, source, progress, note).await
+        })
     }
 }

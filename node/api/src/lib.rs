@@ -38,7 +38,7 @@
 //! | `files` | Copies of shipped content, and the placement of volumes before a deploy |
 //! | `locks` | The lock group, its sessions and its queues |
 //! | `cluster` | Machines, invitations, status, backups, rebalancing, local events and doctor |
-//! | `machine_pools` | Machine pools, the tasks of their providers, and their registers |
+//! | `machine_pools` | Machine pools |
 //! | `upgrade` | Upgrades and their packages |
 //! | `notify` | The targets of notifications |
 //! | `backup` | The format and encryption of backup files |
@@ -51,7 +51,7 @@
 //! | `forecast` | The standing forecast |
 //! | `dependents` | The users of an object that is about to be removed |
 //! | `volume_restores` | Restores of volumes, also of those whose machine is down |
-//! | `volume_backups` | Backups of volumes to restic repositories, and their schedules |
+//! | `volume_backups` | Backups of volumes to restic repositories |
 //! | `volume_snapshots` | Snapshots of volumes |
 //! | `docker` | The read-only part of the Docker Engine API |
 //! | `volumes`, `volume_moves`, `volume_removal`, `secrets` | Volumes, their moves and removal, and secrets |
@@ -109,7 +109,6 @@ use axum::http::request::Parts;
 use axum::middleware::from_fn_with_state;
 use axum::{Json, Router};
 use rialto_node_backups::snapshots::Snapshots;
-use rialto_node_base::background;
 use rialto_node_base::identity::Identity as PeerKey;
 use rialto_node_driver::handle::Handle;
 use rialto_node_images::PullElection;
@@ -271,8 +270,6 @@ struct Api {
     audit: Arc<audit::Audit>,
     sign_on: sign_on::SignOn,
     pools: pools::Pools,
-    backups: volume_backups::Jobs,
-    followers: sources::Followers,
     docker: docker::Cache,
     resolved_images: frameworks::ResolvedImages,
     /// Held from reading a namespace until writing it, so that concurrent changes at this peer lose nothing.
@@ -384,6 +381,9 @@ pub fn router_with(setup: Setup) -> Router {
             proxy: proxy.clone(),
             snapshots: snapshots.clone(),
             host: api.clone(),
+            system_tasks: Default::default(),
+            backups: Default::default(),
+            followers: Default::default(),
         }),
         state,
         certificates,
@@ -402,23 +402,11 @@ pub fn router_with(setup: Setup) -> Router {
         audit: audit.clone(),
         sign_on: Default::default(),
         pools: Default::default(),
-        backups: Default::default(),
-        followers: Default::default(),
         docker: docker::Cache::default(),
         resolved_images: Default::default(),
         namespace_edits: Default::default(),
     });
     rialto_node_workers::start(&api.context, enabled);
-    background::spawn(volume_backups::run_schedules(Arc::downgrade(&api)));
-    if enabled.cluster_backups {
-        background::spawn(cluster::scheduled_backups::serve(api.clone()));
-    }
-    if enabled.machine_pools {
-        background::spawn(machine_pools::serve(api.clone()));
-    }
-    if enabled.operations {
-        background::spawn(api.closing.clone().run_until_cancelled_owned(sources::serve(api.clone())));
-    }
     let requests = api.requests.clone();
     let api = Shared::new(api, Arc::new(Caller::anonymous()));
     let (routes, mut rules) = routes::build(&api);

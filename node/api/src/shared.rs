@@ -1,5 +1,7 @@
 //! The handlers' access to the brain, confined to the caller's namespace.
 
+use std::sync::Arc;
+
 use axum::Json;
 use rialto_node_base::pool::Permit;
 use rialto_protocol::api::Envelope;
@@ -7,12 +9,18 @@ use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::view::View;
 
-use super::Shared;
+use super::http::caller::Caller;
 use super::http::error::Problem;
 use super::pools::exhausted;
 use super::tasks::watch::Watcher;
+use super::{Api, Shared};
 
 impl Shared {
+    /// The API as the daemon itself uses it in a namespace. `user` appears in events.
+    pub(super) fn of_daemon(api: Arc<Api>, namespace: &str, user: &str) -> Self {
+        Self::new(api, Arc::new(Caller::of_daemon(user, namespace)))
+    }
+
     /// The namespace in which the request acts.
     pub(super) fn namespace(&self) -> &str {
         &self.caller.scope.namespace

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_node_base::background;
 use rialto_node_base::identity::random;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
+use rialto_node_runner::{joined, succeeded};
 use rialto_pools::{Action, Controller, Outcome, STEP_MS, Survey};
 use rialto_protocol::model::machine_pool::PoolSpec;
 use rialto_protocol::view::View;
@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 const STANDBY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the brain stops. `perform` must end every job, if only by a timeout. Without a pool, this sets no timer.
+/// A job's panic becomes the caller's.
 pub async fn control<F>(handle: Handle, perform: impl Fn(Arc<PoolSpec>, Action) -> F)
 where
     F: Future<Output = Outcome> + Send + 'static,
@@ -40,12 +41,10 @@ where
             });
             for job in controller.step(now_ms, survey) {
                 let (ticket, work) = ((spec.name.clone(), *seed, job.id), perform(spec.clone(), job.action));
-                // A job that panics must still end.
-                jobs.spawn(async move {
-                    (ticket, background::spawn(work).await.unwrap_or_else(|error| Outcome::Failed(error.to_string())))
-                });
+                jobs.spawn(async move { (ticket, work.await) });
             }
         }
+        succeeded();
         let next_step = async {
             match (has_pools, surveys.is_empty()) {
                 (false, _) => _ = changed.await,
@@ -58,7 +57,7 @@ where
             () = next_step => None,
         };
         let ended = first.into_iter().chain(std::iter::from_fn(|| jobs.try_join_next()));
-        for ((pool, seed, id), outcome) in ended.flatten() {
+        for ((pool, seed, id), outcome) in ended.flat_map(joined) {
             if let Outcome::Failed(error) = &outcome {
                 tracing::warn!(pool, error, "a step of a pool failed");
             }

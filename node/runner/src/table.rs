@@ -90,6 +90,9 @@ workers! {
 
     // The users of system tasks, in `node/workers`.
     Sources "sources" "deploys apps from Git repositories",
+    MachinePools "machine-pools" "creates and deletes the machines of pools",
+    VolumeBackups "volume-backups" "starts the scheduled backups of this machine's volumes",
+    ClusterBackups "cluster-backups" "takes the cluster's scheduled backups, and recovers its volumes",
 
     // The parts of the daemon that have a crate of their own.
     AddressCache "address-cache" "stores the addresses of other peers",

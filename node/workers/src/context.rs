@@ -1,23 +1,30 @@
 //! What every worker gets from the peer and from the API.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use rialto_node_backups::snapshots::Snapshots;
+use rialto_node_backups::restic::{Restic, Saved};
+use rialto_node_backups::snapshots::{Progress, Snapshots};
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor::Usage;
 use rialto_node_proxy::client::Proxy;
 use rialto_node_runner::Failure;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::view::View;
+use rialto_operations::sources::Refusal;
+use rialto_protocol::base::ids::{ClaimId, PeerId};
+use rialto_protocol::model::AppSpec;
+use rialto_protocol::view::{ClaimAt, RecoveryTurn, View};
 use tokio_util::sync::CancellationToken;
 
 use crate::audit::Audit;
 use crate::http::error::Problem;
-use crate::http::forward::Peers;
+use crate::http::forward::{Duplex, Peers};
 use crate::ports::{Events, Inviter, SecretStore, Voters};
+use crate::sources::{Fetched, Followers};
+use crate::system_task::Slots;
+use crate::volume_backups::job::Jobs;
 use crate::{forwarding, traffic, usage};
 
 /// The workers' dependencies, and the state that they share with the API's handlers.
@@ -50,7 +57,13 @@ pub struct Context {
     pub snapshots: Option<Snapshots>,
     /// The API owns the context, so this reference is weak.
     pub host: Weak<dyn Host>,
+    pub system_tasks: Slots,
+    pub backups: Jobs,
+    pub followers: Followers,
 }
+
+/// The result of a call of the API.
+pub type Answer<'a, T> = BoxFuture<'a, Result<T, Problem>>;
 
 /// What only the API can do for a worker.
 #[doc(hidden)]
@@ -60,6 +73,56 @@ pub trait Host: Send + Sync + 'static {
 
     /// The counters of this machine's running tasks.
     fn task_usage(&self) -> BoxFuture<'_, Vec<Usage>>;
+
+    /// Opens a session whose first frame starts a program in a task on any machine.
+    fn exec<'a>(self: Arc<Self>, namespace: &'a str, user: &'a str, claim: ClaimId) -> Answer<'a, Box<dyn Duplex>>;
+
+    /// Opens a session with the main process of such a task.
+    fn attach<'a>(self: Arc<Self>, namespace: &'a str, user: &'a str, claim: ClaimId) -> Answer<'a, Box<dyn Duplex>>;
+
+    /// Returns an app's claims once they meet a condition.
+    fn wait_for_claims<'a>(
+        &'a self,
+        namespace: &'a str,
+        app: &'a str,
+        is_done: fn(&[ClaimAt]) -> bool,
+    ) -> Answer<'a, Vec<ClaimAt>>;
+
+    /// Resolves a provider's image as a run does. Refuses an app that the namespace or all machines forbid.
+    fn resolve_provider<'a>(self: Arc<Self>, namespace: &'a str, app: &'a str, spec: AppSpec) -> Answer<'a, AppSpec>;
+
+    /// Deploys a commit like an upload, with the rights of a deployer. Returns the warnings.
+    fn deploy_commit<'a>(
+        self: Arc<Self>,
+        namespace: &'a str,
+        author: &'a str,
+        fetched: Fetched,
+    ) -> BoxFuture<'a, Result<Vec<String>, Refusal>>;
+
+    /// Restores an earlier revision of a source's app, with the same rights.
+    fn roll_back<'a>(
+        self: Arc<Self>,
+        namespace: &'a str,
+        author: &'a str,
+        app: &'a str,
+        revision: &'a str,
+    ) -> BoxFuture<'a, Result<(), String>>;
+
+    /// Stores the cluster's state. Returns the backup, and the images that apps need and it lacks.
+    fn store_cluster<'a>(
+        &'a self,
+        restic: &'a Restic,
+        passphrase: String,
+        with_images: bool,
+    ) -> Answer<'a, (Saved, BTreeSet<String>)>;
+
+    /// Fills a volume on this machine from a session that reads an archive.
+    fn recover_volume<'a>(
+        self: Arc<Self>,
+        turn: &'a RecoveryTurn,
+        source: Answer<'a, Box<dyn Duplex>>,
+        progress: &'a Progress,
+    ) -> Answer<'a, ()>;
 }
 
 impl Context {

@@ -12,24 +12,38 @@
 //! | `forwarding` | This machine's log forwarder |
 //! | `usage`, `traffic` | Samples of resource use, and of the proxy's requests |
 //! | `notify` | The delivery of notifications |
+//! | `system_task` | The tasks in which `git`, restic and the providers of pools run |
+//! | `scoped`, `session_client` | Access to one namespace, and to a session with a task |
+//! | `sources` | Apps that follow a Git repository |
+//! | `machine_pools` | The jobs of the pools' controllers |
+//! | `volume_backups` | Backups of volumes to restic repositories, and their schedules |
+//! | `cluster` | The cluster's scheduled backups, and the recovery of volumes |
 //! | `http` | The API's error type, and requests to other peers |
 //! | `outbound` | The guard for connections to the addresses that users name |
 
 pub mod audit;
+pub mod cluster;
 mod context;
 pub mod forecast;
 pub mod forwarding;
 pub mod http;
+pub mod machine_pools;
 pub mod notify;
 pub mod outbound;
 pub mod ports;
+mod scoped;
+pub mod session_client;
+pub mod sources;
+pub mod system_task;
 pub mod traffic;
 mod upgrade;
 pub mod usage;
+pub mod volume_backups;
 
 use std::sync::Arc;
 
-pub use context::{Context, Host, catch_up};
+pub use context::{Answer, Context, Host, catch_up};
+pub use scoped::Scoped;
 
 /// The optional work of a peer. The daemon enables all of it.
 #[derive(Clone, Copy, Default)]
@@ -52,6 +66,14 @@ pub fn start(context: &Arc<Context>, enabled: Enabled) {
         audit::start(context);
         upgrade::agent::start(context);
         forwarding::start(context);
+        sources::start(context);
         forecast::worker::start(context);
+    }
+    volume_backups::start(context);
+    if enabled.cluster_backups {
+        cluster::scheduled_backups::start(context);
+    }
+    if enabled.machine_pools {
+        machine_pools::start(context);
     }
 }

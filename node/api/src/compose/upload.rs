@@ -6,15 +6,13 @@ use std::ops::Bound;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+pub use rialto_node_workers::sources::{BYTES_MAX, FILES_MAX};
 use rialto_protocol::compose::{Inputs, ReadError, Source};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::http::error::Problem;
 
-/// The maximum total size of the files.
-pub const BYTES_MAX: usize = 8 << 20;
-pub const FILES_MAX: usize = 2_000;
 /// The maximum size of a file that a peer parses, in bytes. The CLI accepts larger ones.
 const FILE_BYTES_MAX: usize = 256 << 10;
 const PATH_BYTES_MAX: usize = 512;

@@ -2,7 +2,7 @@
 
 use super::route::{Section, delete, get, post, put};
 use super::table::CLUSTER;
-use crate::machine_pools::{self, register};
+use crate::machine_pools;
 
 pub fn section() -> Section {
     let introduction = "Machines that are created and deleted with the demand. See [Machine pools](clusters/pools.md).";
@@ -15,7 +15,7 @@ pub fn section() -> Section {
         delete("/v1/pools/{name}", CLUSTER, machine_pools::remove).about(
             "Remove a pool. It stays in the list until it has deleted its machines. The response lists the pools.",
         ),
-        post("/v1/pools/{name}/register", CLUSTER, register::serve)
+        post("/v1/pools/{name}/register", CLUSTER, machine_pools::register)
             .for_peers()
             .about("Read or swap a pool's register at this voter. Only peers may."),
     ];

@@ -3,22 +3,13 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
+use rialto_node_workers::sources::too_large;
 use tar::{Archive, EntryType};
 
 use crate::compose::upload::{BYTES_MAX, FILES_MAX, UploadedFile, join};
 
-/// The maximum size of an archive. It leaves room for the headers of the files.
-pub const ARCHIVE_BYTES_MAX: usize = BYTES_MAX + (4 << 20);
 /// The maximum number of symbolic links between a path and its file.
 const LINKS_MAX: usize = 8;
-
-pub fn too_large() -> String {
-    format!(
-        "the checkout exceeds {FILES_MAX} files or {} MiB; choose a smaller directory with --path, or mark files as \
-         export-ignore in its .gitattributes",
-        BYTES_MAX >> 20
-    )
-}
 
 enum Entry {
     File { bytes: Vec<u8>, is_executable: bool },

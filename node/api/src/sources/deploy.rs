@@ -5,20 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_node_base::background::spawn_blocking;
+use rialto_node_workers::sources::Fetched;
+use rialto_node_workers::system_task::new_change;
 use rialto_operations::sources::Refusal;
 use rialto_protocol::api::{ErrorCode, RollbackBody};
 use tokio::time::sleep;
 
 use super::checkout;
-use super::git::Fetched;
 use crate::compose::load::load;
 use crate::compose::upload::ComposeUpload;
 use crate::http::caller::Caller;
-use crate::http::error::Problem;
+use crate::http::error::{Problem, sentence};
 use crate::http::extract::{Json, NoOptions, Options, Segment};
 use crate::http::principal::Identity;
-use crate::volume_backups::sentence;
-use crate::volume_backups::task::new_change;
 use crate::{Api, Shared, apps, compose};
 
 /// The variable in which Compose files find the commit's full hash.
@@ -41,7 +40,7 @@ pub async fn deploy(api: &Arc<Api>, namespace: &str, author: &str, fetched: Fetc
 }
 
 async fn store(api: Shared, fetched: Fetched) -> Result<Vec<String>, Refusal> {
-    let Fetched { spec, commit, archive, turn: _turn } = fetched;
+    let Fetched { spec, commit, archive, turn: _turn, .. } = fetched;
     let slot = Arc::new(api.pools.uploads.take(api.namespace()).await);
     let read = spawn_blocking(move || checkout::read(&archive?)).await;
     let (files, mut warnings) = read.map_err(|_| of_cluster(Problem::going_down()))?.map_err(Refusal::Files)?;

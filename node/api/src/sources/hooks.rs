@@ -12,6 +12,7 @@ use rialto_operations::sources::{Source, SourcePoll, worker_key};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::base::ids::hex;
 use rialto_protocol::model::namespace::qualify;
+use rialto_protocol::model::system_task::SystemKind;
 use sha2::Sha256;
 use tokio::time::timeout;
 
@@ -22,7 +23,6 @@ use crate::http::extract::{NoOptions, Options, Segment, Segments, too_large};
 use crate::http::forward::{encode, succeeded};
 use crate::http::principal::Identity;
 use crate::pools::exhausted;
-use crate::volume_backups::task::as_daemon;
 
 /// The start of the paths that need no token.
 pub const PATH_PREFIX: &str = "/v1/hooks/";
@@ -104,7 +104,7 @@ pub async fn receive(
         return Err(refused());
     }
     api.trail.user("git webhook").namespace(namespace).app(name);
-    pass_on(&as_daemon(&api, namespace), name).await
+    pass_on(&Shared::of_daemon(api.api.clone(), namespace, SystemKind::Git.author()), name).await
 }
 
 /// `POST /v1/sources/{name}/poll`.
@@ -133,7 +133,7 @@ async fn pass_on(api: &Shared, name: &str) -> Answer<SourcePoll> {
 }
 
 async fn poll_here(api: &Shared, name: &str) -> Answer<SourcePoll> {
-    api.followers.poll_soon(api.namespace(), name);
+    api.context.followers.poll_soon(api.namespace(), name);
     polled_by(api, api.machine.clone()).await
 }
 

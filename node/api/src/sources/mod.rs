@@ -1,16 +1,11 @@
-//! Apps that follow a Git repository: their routes, and the background work of the peer that polls.
+//! The routes of apps that follow a Git repository.
 //!
-//! - `worker` runs a follower for each source that this peer is responsible for.
-//! - `task` keeps the task in which `git` runs, and `git` fetches a branch in it.
-//! - `checkout` reads the fetched files, and `deploy` deploys them like an upload.
+//! - `checkout` reads the files that the worker has fetched, and `deploy` deploys them like an upload.
 //! - `hooks` verifies webhooks, and passes them to the worker.
 
 mod checkout;
-mod deploy;
-mod git;
+pub mod deploy;
 pub mod hooks;
-mod task;
-mod worker;
 
 use axum::Json;
 use rialto_node_base::background::spawn_blocking;
@@ -20,7 +15,6 @@ use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::namespace::cli_for;
 use rialto_protocol::model::setting::SettingChange;
 
-pub use self::worker::{Followers, serve};
 use crate::Shared;
 use crate::apps::validate::check_app_name;
 use crate::http::error::Problem;

@@ -15,7 +15,6 @@ pub mod logs;
 pub mod port_forward;
 pub mod progress;
 pub mod restart;
-pub mod session_client;
 mod session_relay;
 pub mod sessions;
 pub mod setup;
@@ -26,6 +25,7 @@ pub mod watch;
 use std::time::Duration;
 
 use axum::Json;
+pub use rialto_node_workers::session_client;
 use rialto_protocol::api::{CountedTasks, Envelope, ErrorCode, TaskRow, Tasks};
 use rialto_protocol::view::TaskFilter;
 use schemars::JsonSchema;

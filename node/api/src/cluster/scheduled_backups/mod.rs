@@ -1,27 +1,22 @@
-//! The cluster's scheduled backup: its routes, and the background work of the machine whose turn it is.
+//! The routes of the cluster's scheduled backup.
 //!
-//! - `run` takes one backup, and `images` adds the images to it.
-//! - `recovery` brings back the volumes of a restored cluster.
+//! `contents` writes one backup for the worker, and `images` adds the images to it.
 
+pub mod contents;
 mod images;
-mod recovery;
-mod run;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
 use axum::http::{Request, header};
 use axum::response::{IntoResponse, Response};
-use rialto_node_backups::restic::{Credentials, OnHost, Restic, Target};
+use rialto_node_backups::restic::Target;
+use rialto_node_workers::cluster::scheduled_backups::{Keys, record};
 use rialto_protocol::api::{BackupScheduleBody, ClusterBackupStatus, Envelope, ErrorCode};
-use rialto_protocol::event::{self, ClientRequest};
+use rialto_protocol::event;
 use rialto_protocol::model::cluster_backup::{BackupChange, FEATURE, SECRET};
-use rialto_protocol::view::View;
 use rialto_protocol::wire::PROTOCOL_POOL;
-use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use super::backup::view;
 use crate::http::error::Problem;
@@ -31,23 +26,6 @@ use crate::{Api, Shared};
 
 /// How long another machine may take to open or create the repository.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(150);
-/// The longest sleep before a scheduled time. A timer notices neither a suspension nor a step of the clock.
-const SLEEP_MAX: Duration = Duration::from_secs(60);
-
-/// The value of the secret [`SECRET`], as JSON. It has no `Debug`, which keeps it out of logs.
-#[derive(Serialize, Deserialize)]
-struct Keys {
-    passphrase: String,
-    credentials: String,
-}
-
-impl Keys {
-    /// The cluster's repository at a target.
-    async fn open(&self, target: &Target) -> Result<Restic, Problem> {
-        let credentials = Credentials::parse(self.credentials.as_bytes())?.with_password(&self.passphrase);
-        Ok(Restic::new(Arc::new(OnHost::default()), &target.of_cluster(), &credentials).await?)
-    }
-}
 
 pub async fn read(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<ClusterBackupStatus>>, Problem> {
     status(&api).await
@@ -90,18 +68,18 @@ pub async fn set(
     if peer != api.me {
         return Err(Problem::new(ErrorCode::Conflict, "the machines have just changed; try again").at(&api.machine));
     }
-    let keys = Keys { passphrase: body.passphrase, credentials: body.credentials };
+    let keys = Keys::new(body.passphrase, body.credentials);
     let restic = keys.open(&target).await.map_err(|problem| problem.at("credentials"))?;
     restic.prepare().await.map_err(|error| Problem::from(error).at(&api.machine))?;
     // Older peers would reject the secret's name.
     api.handle.request(event::Request::RequireProtocol { protocol: PROTOCOL_POOL, feature: FEATURE.into() }).await?;
     api.secrets.put(SECRET.into(), Some(serde_json::to_vec(&keys).map_err(internal)?)).await?;
-    record(&api, BackupChange::Set { user: api.user(), policy: Some(body.policy) }).await?;
+    record(&api.context, BackupChange::Set { user: api.user(), policy: Some(body.policy) }).await?;
     Ok(status(&api).await?.into_response())
 }
 
 pub async fn remove(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<ClusterBackupStatus>>, Problem> {
-    record(&api, BackupChange::Set { user: api.user(), policy: None }).await?;
+    record(&api.context, BackupChange::Set { user: api.user(), policy: None }).await?;
     if view(&api, |view| view.has_secret(SECRET)).await? {
         api.secrets.put(SECRET.into(), None).await?;
     }
@@ -111,38 +89,8 @@ pub async fn remove(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<
 pub async fn request(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<ClusterBackupStatus>>, Problem> {
     let machine = view(&api, |view| view.cluster_backup()?.policy.map(|policy| view.backup_machine(&policy.to)));
     machine.await?.transpose()?;
-    record(&api, BackupChange::Request).await?;
+    record(&api.context, BackupChange::Request).await?;
     status(&api).await
-}
-
-/// Takes this machine's turns at backups and recoveries, until the peer shuts down.
-pub async fn serve(api: Arc<Api>) {
-    let work = async {
-        if view(&api, |view| view.has_backup_work()).await? {
-            record(&api, BackupChange::Restarted).await?;
-        }
-        tokio::try_join!(run::serve(&api), recovery::serve(&api))
-    };
-    // The work fails only if the brain has stopped.
-    let _ = api.closing.run_until_cancelled(work).await;
-}
-
-/// Waits until `turn` gives this machine work without a delay, which is in ms. Without work, it sets no timer.
-async fn next_turn<T: Send + 'static>(api: &Api, turn: fn(View<'_>) -> Option<(u64, T)>) -> Result<T, Problem> {
-    loop {
-        let changed = api.handle.cluster_change();
-        match view(api, turn).await? {
-            Some((0, work)) => return Ok(work),
-            Some((delay_ms, _)) => _ = timeout(Duration::from_millis(delay_ms).min(SLEEP_MAX), changed).await,
-            None => _ = changed.await,
-        }
-    }
-}
-
-async fn record(api: &Api, change: BackupChange) -> Result<(), Problem> {
-    let at = view(api, |view| view.cluster_time()).await?;
-    api.handle.submit(ClientRequest::ClusterBackup { at, change }).await?;
-    Ok(())
 }
 
 fn internal(error: impl std::fmt::Display) -> Problem {

@@ -10,9 +10,9 @@ use rialto_protocol::model::namespace::qualify;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-use super::checkout::{ARCHIVE_BYTES_MAX, too_large};
 use super::task::{GitTask, Ran};
-use crate::volume_backups::sentence;
+use super::{ARCHIVE_BYTES_MAX, too_large};
+use crate::http::error::sentence;
 
 const SCRIPT: &str = include_str!("fetch.sh");
 /// The script's exit code if the commit lacks the source's directory.
@@ -25,6 +25,7 @@ const SECRET_BYTES_MAX: usize = 16 << 10;
 const TOKEN_USER: &str = "x-access-token";
 
 /// A commit that has just been fetched.
+#[non_exhaustive]
 pub struct Fetched {
     pub spec: SourceSpec,
     pub commit: Commit,
@@ -39,7 +40,7 @@ pub async fn fetch(task: &GitTask, spec: SourceSpec, known: Option<&str>) -> Res
     let turn = task.turn().await.map_err(|problem| sentence(&problem))?;
     let mut secret = None;
     if let Some(name) = &spec.secret {
-        let value = task.api.secrets.read(qualify(task.api.namespace(), name)).await;
+        let value = task.scoped.secrets.read(qualify(task.scoped.namespace(), name)).await;
         secret = Some(value.map_err(|error| error.to_string())?.ok_or_else(|| format!("secret {name} is not set"))?);
     }
     let environment = variables(&spec, known, secret.as_deref())?;

@@ -1,20 +1,17 @@
 //! Stores the registers of pools in the lock group. Only a pool's controller interprets the value.
 
-use axum::Json;
 use axum::body::Body;
 use axum::http::{Request, header};
 use rialto_locks::kv::{Compare, Op, OpResult, Put, Range, Relation, RequestError, Span, Target, Txn};
 use rialto_locks::{KeySpace, Store, wire};
 use rialto_locks_service::Group;
-use rialto_protocol::api::{Envelope, ErrorCode};
+use rialto_protocol::api::ErrorCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::Context;
 use crate::http::error::Problem;
-use crate::http::extract::{self, NoOptions, Options, Segment};
 use crate::http::forward::{parse, succeeded};
-use crate::http::principal::Identity;
-use crate::{Api, Shared};
 
 /// The prefix of all keys.
 const PREFIX: &str = "_rialto/pools/";
@@ -23,6 +20,7 @@ const ATTEMPTS_MAX: usize = 4;
 
 /// An operation on a pool's register. The values are in base64.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
 pub struct PoolRegisterBody {
     /// The value that a swap expects. It is absent for a register that was never written.
     pub expected: Option<String>,
@@ -32,38 +30,33 @@ pub struct PoolRegisterBody {
 
 /// A pool's register after an operation.
 #[derive(Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
 pub struct PoolRegister {
     pub value: Option<String>,
 }
 
-/// Serves a controller that does not vote.
-pub async fn serve(
-    api: Shared,
-    identity: Identity,
-    Segment(pool): Segment,
-    _: Options<NoOptions>,
-    extract::Json(operation): extract::Json<PoolRegisterBody>,
-) -> Result<Json<Envelope<PoolRegister>>, Problem> {
-    if !matches!(identity, Identity::Peer(_)) {
-        return Err(Problem::invalid("only the controller of a pool uses its register").at("name"));
-    }
-    let no_voter = || Problem::new(ErrorCode::Busy, "this peer is not a voter of the lock group").at(&api.machine);
-    let value = here(own_vote(&api).ok_or_else(no_voter)?, &pool, &operation).await?;
-    api.answer_with(PoolRegister { value }).await
+/// Performs the operation of a controller that does not vote.
+pub async fn serve(context: &Context, pool: &str, operation: &PoolRegisterBody) -> Result<PoolRegister, Problem> {
+    let no_voter = || Problem::new(ErrorCode::Busy, "this peer is not a voter of the lock group").at(&context.machine);
+    Ok(PoolRegister { value: here(own_vote(context).ok_or_else(no_voter)?, pool, operation).await? })
 }
 
 /// Performs an operation at any voter. Repeating a swap is harmless, because the register never returns to a value.
-pub(super) async fn perform(api: &Api, pool: &str, operation: &PoolRegisterBody) -> Result<Option<String>, Problem> {
-    if let Some(group) = own_vote(api) {
+pub(super) async fn perform(
+    context: &Context,
+    pool: &str,
+    operation: &PoolRegisterBody,
+) -> Result<Option<String>, Problem> {
+    if let Some(group) = own_vote(context) {
         return here(group, pool, operation).await;
     }
     let mut why = "no voter is known".to_owned();
-    for voter in api.voters.find().await {
+    for voter in context.voters.find().await {
         let request =
             Request::post(format!("/v1/pools/{pool}/register")).header(header::CONTENT_TYPE, "application/json");
         let request = request.body(Body::from(serde_json::json!(operation).to_string()));
         let request = request.map_err(|error| Problem::invalid(error.to_string()))?;
-        let reply = async { parse::<PoolRegister>(succeeded(api.peers.call(voter, request).await?).await?).await };
+        let reply = async { parse::<PoolRegister>(succeeded(context.peers.call(voter, request).await?).await?).await };
         match reply.await {
             Ok(register) => return Ok(register.value),
             Err(error) => why = error.to_string(),
@@ -72,8 +65,8 @@ pub(super) async fn perform(api: &Api, pool: &str, operation: &PoolRegisterBody)
     Err(Problem::new(ErrorCode::Unreachable, why))
 }
 
-fn own_vote(api: &Api) -> Option<&Group> {
-    api.locks.as_ref().filter(|group| group.told().votes())
+fn own_vote(context: &Context) -> Option<&Group> {
+    context.locks.as_ref().filter(|group| group.told().votes())
 }
 
 async fn here(group: &Group, pool: &str, operation: &PoolRegisterBody) -> Result<Option<String>, Problem> {

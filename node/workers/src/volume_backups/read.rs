@@ -7,26 +7,26 @@ use rialto_protocol::api::{ErrorCode, VolumeBackupRow, VolumeBackups};
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::model::Volume;
+use rialto_protocol::model::access::Role;
 use rialto_protocol::model::namespace::{qualify, unqualify};
 use rialto_protocol::model::volume::whole_name_fault;
 use rialto_protocol::view::BackupSource;
 use tokio::io::duplex;
 
+use super::dump;
 use super::task::{Plan, credentials};
-use super::{dump, sentence};
-use crate::Shared;
-use crate::http::error::Problem;
+use crate::Scoped;
+use crate::http::error::{Problem, sentence};
 use crate::http::forward::Duplex;
-use crate::tasks::session_client::SessionClient;
-use crate::tasks::sessions::require_role;
+use crate::session_client::SessionClient;
 
 /// The ID that stands for the newest backup.
-const LATEST: &str = "latest";
+pub(crate) const LATEST: &str = "latest";
 /// The size of the marker that ends a tar archive.
 const END_BYTES: usize = 1_024;
 
 /// The repository of a volume, with restic running in a task.
-struct Opened {
+pub struct Opened {
     restic: Restic,
     source: BackupSource,
     /// The machine of that task.
@@ -34,13 +34,18 @@ struct Opened {
 }
 
 impl Opened {
-    async fn new(api: &Shared, name: &str) -> Result<Self, Problem> {
+    /// `admit` gets the highest API role of the services that mount the volume, and may refuse the reader.
+    pub async fn new(
+        scoped: &Scoped,
+        name: &str,
+        admit: impl FnOnce(Option<Role>) -> Result<(), Problem>,
+    ) -> Result<Self, Problem> {
         if let Some(message) = whole_name_fault(name) {
             return Err(Problem::invalid(message).at("volume"));
         }
         let asked = name.to_string();
-        let namespace = api.namespace().to_string();
-        let found = api.read(move |view| {
+        let namespace = scoped.namespace().to_string();
+        let found = scoped.read(move |view| {
             let held = view.volume(&asked, None).ok().map(|at| at.volume);
             let volume = held.clone().unwrap_or_else(|| Volume {
                 id: VolumeId::default(),
@@ -57,9 +62,9 @@ impl Opened {
             problem
                 .hint("deploy its app with x-rialto.backup, or set a default with `rialto namespace set --backup-to`")
         })?;
-        require_role(api, &format!("a service that mounts volume {name}"), role)?;
+        admit(role)?;
         let machine = machine.map_err(|message| Problem::new(ErrorCode::Denied, message))?;
-        let credentials = credentials(api, &source.secret, &source.repository).await?;
+        let credentials = credentials(scoped, &source.secret, &source.repository).await?;
         let plan = Plan {
             machine,
             repository: &source.repository,
@@ -68,7 +73,7 @@ impl Opened {
             // A misspelt name leaves no directory behind.
             creates_directory: exists,
         };
-        let started = plan.start(api, None, api.backups.readers.take(api.namespace()).await).await;
+        let started = plan.start(scoped, None, scoped.backups.readers.take(scoped.namespace()).await).await;
         let restic = started.map_err(|problem| match exists || source.last.is_some() {
             true => problem,
             false => problem.hint(format!("the cluster knows no volume {name} and no backup of it; check the name")),
@@ -90,8 +95,8 @@ impl Opened {
     }
 }
 
-pub async fn list(api: &Shared, name: &str) -> Result<VolumeBackups, Problem> {
-    let (opened, mut list) = (Opened::new(api, name).await?, VolumeBackups::default());
+pub async fn list(opened: Opened) -> Result<VolumeBackups, Problem> {
+    let mut list = VolumeBackups::default();
     list.repository = opened.source.repository.to_string();
     for backup in opened.backups().await? {
         let mut row = VolumeBackupRow::default();
@@ -106,21 +111,19 @@ pub async fn list(api: &Shared, name: &str) -> Result<VolumeBackups, Problem> {
 
 /// Opens a session that yields a backup of files as the tar archive of a volume, like a copy session that reads `/`.
 /// `id` is `latest`, or the start of an ID.
-pub async fn open_backup(api: &Shared, name: &str, id: &str) -> Result<Box<dyn Duplex>, Problem> {
-    let opened = Opened::new(api, name).await?;
+pub async fn open_backup(opened: Opened, id: &str) -> Result<Box<dyn Duplex>, Problem> {
     let backup = select(opened.backups().await?, id, false)?;
     Ok(session(opened.restic, backup))
 }
 
 /// Like [`open_backup`], for any repository.
-pub async fn read_backup(restic: Restic, id: &str) -> Result<Box<dyn Duplex>, Problem> {
+pub(crate) async fn read_backup(restic: Restic, id: &str) -> Result<Box<dyn Duplex>, Problem> {
     let backup = select(restic.list().await?, id, false)?;
     Ok(session(restic, backup))
 }
 
 /// Like [`open_backup`], for the output of a `dump` command.
-pub async fn open_dump(api: &Shared, name: &str, id: &str) -> Result<Box<dyn Duplex>, Problem> {
-    let opened = Opened::new(api, name).await?;
+pub async fn open_dump(opened: Opened, id: &str) -> Result<Box<dyn Duplex>, Problem> {
     let backup = select(opened.backups().await?, id, true)?;
     Ok(session(opened.restic, backup))
 }

@@ -6,15 +6,14 @@ use rialto_node_backups::restic::{Restic, Saved, Upload};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{Exec, Frame, Open};
 use rialto_protocol::base::ids::ClaimId;
+use rialto_protocol::model::system_task::SystemKind;
 use rialto_protocol::view::BackupJob;
 use tokio::time::timeout;
 
 use super::job::{Progress, step};
-use super::sentence;
-use crate::Shared;
-use crate::http::error::Problem;
-use crate::tasks::session_client::SessionClient;
-use crate::tasks::sessions::open_exec;
+use crate::Scoped;
+use crate::http::error::{Problem, sentence};
+use crate::session_client::SessionClient;
 
 /// The name of the file in a backup.
 pub const FILE: &str = "dump";
@@ -34,18 +33,18 @@ struct Ended {
 }
 
 pub async fn store(
-    api: &Shared,
+    scoped: &Scoped,
     job: &BackupJob,
     restic: &Restic,
     tag: &str,
     progress: &Progress,
 ) -> Result<Saved, Problem> {
     let wanted = job.clone();
-    let tasks = api.read(move |view| view.dump_tasks(&wanted)).await?;
+    let tasks = scoped.read(move |view| view.dump_tasks(&wanted)).await?;
     let mut failure = "no task of the volume is running, so the dump command cannot run".to_string();
     let mut upload = restic.upload(FILE, tag).await?;
     for claim in tasks {
-        let Ended { code, bytes, errors } = run(api, claim, job, &mut upload, progress).await?;
+        let Ended { code, bytes, errors } = run(scoped, claim, job, &mut upload, progress).await?;
         failure = match (code, bytes, String::from_utf8_lossy(&errors).trim().replace(char::is_control, " ")) {
             (0, 1.., _) => return Ok(upload.finish().await?),
             (0, 0, _) => "the dump command printed nothing".into(),
@@ -61,7 +60,7 @@ pub async fn store(
 }
 
 async fn run(
-    api: &Shared,
+    scoped: &Scoped,
     claim: ClaimId,
     job: &BackupJob,
     upload: &mut Upload<'_>,
@@ -69,8 +68,8 @@ async fn run(
 ) -> Result<Ended, Problem> {
     let broken = |why: String| Problem::new(ErrorCode::Conflict, format!("the dump command {why}; nothing was stored"));
     let interrupted = |problem: Problem| broken(format!("was interrupted ({})", sentence(&problem)));
-    let daemon = super::task::as_daemon(&api.api, api.namespace());
-    let mut session = SessionClient::new(open_exec(&daemon, &claim.hex()).await.map_err(interrupted)?);
+    let opened = scoped.host()?.exec(scoped.namespace(), SystemKind::BackupWriter.author(), claim).await;
+    let mut session = SessionClient::new(opened.map_err(interrupted)?);
     let open = Frame::Open(Open::Exec(Exec { command: job.dump.clone(), ..Exec::default() }));
     session.send(&open).await.map_err(interrupted)?;
     let (mut bytes, mut errors) = (0, Vec::new());

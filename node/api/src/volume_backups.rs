@@ -1,16 +1,4 @@
-//! Backups of volumes to restic repositories, and their endpoints.
-//!
-//! - `schedule`: starts the backups that are due on this machine.
-//! - `job`: takes one backup and records its outcome.
-//! - `dump`: stores the output of a command.
-//! - `read`: lists the backups of a volume and reads one, on any machine.
-//! - `task`: starts the task in which restic runs.
-
-mod dump;
-mod job;
-mod read;
-mod schedule;
-pub mod task;
+//! The routes of the backups of volumes.
 
 use std::time::Duration;
 
@@ -19,6 +7,8 @@ use axum::extract::Request;
 use axum::http::Method;
 use axum::response::Response;
 use rialto_node_base::background;
+use rialto_node_workers::Scoped;
+use rialto_node_workers::volume_backups::{job, read};
 use rialto_protocol::api::{Envelope, ErrorCode, VolumeBackupLine, VolumeBackups};
 use rialto_protocol::model::namespace::unqualify;
 use tokio::sync::watch;
@@ -26,16 +16,13 @@ use tokio::time::sleep;
 
 use crate::Shared;
 use crate::http::error::Problem;
-pub use crate::http::error::sentence;
 use crate::http::extract::{NoOptions, Options, Segment, Segments};
+use crate::http::forward::Duplex;
 use crate::http::ndjson::{Lines, stream_of};
 use crate::http::principal::Identity;
 use crate::tasks::command::send;
-use crate::tasks::sessions::{bridge, require_upgrade};
+use crate::tasks::sessions::{bridge, require_role, require_upgrade};
 use crate::volumes::{find, reject_if_forwarded, send_bare};
-pub use job::Jobs;
-pub use read::{open_backup, read_backup};
-pub use schedule::run_schedules;
 
 /// The shortest time between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -64,13 +51,14 @@ pub async fn start(
         return send_bare(&api, at.owner, &at.machine, Method::POST, path).await;
     }
     let stored = at.volume.name.clone();
-    job::find(&api, &stored).await?;
+    let scoped = Scoped::new(&api.context, api.namespace());
+    job::find(&scoped, &stored).await?;
     let (permit, (lines, body)) = (api.follower()?, Lines::open());
     let (progress, reported) = watch::channel(job::step(job::OPENING, 0, 0));
     background::spawn(relay(reported, lines));
     background::spawn(async move {
         let _permit = permit;
-        let last = job::run_requested(&api, &stored, &progress).await;
+        let last = job::run_requested(&scoped, &stored, &progress).await;
         progress.send_replace(last.unwrap_or_else(|problem| VolumeBackupLine::Failed(problem.into_body())));
     });
     Ok(stream_of(body))
@@ -98,7 +86,7 @@ pub async fn list(
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<VolumeBackups>>, Problem> {
     let _permit = api.follower()?;
-    api.answer_with(read::list(&api, &name).await?).await
+    api.answer_with(read::list(open(&api, &name).await?).await?).await
 }
 
 /// `GET /v1/volumes/{name}/dumps/{id}`.
@@ -110,6 +98,17 @@ pub async fn download_dump(
 ) -> Result<Response, Problem> {
     require_upgrade(&request)?;
     let permit = api.follower()?;
-    let session = read::open_dump(&api, &name, &id).await?;
+    let session = read::open_dump(open(&api, &name).await?, &id).await?;
     Ok(bridge(&api, identity, permit, request, session))
+}
+
+/// Like [`read::open_backup`], on the caller's behalf.
+pub async fn open_backup(api: &Shared, name: &str, id: &str) -> Result<Box<dyn Duplex>, Problem> {
+    read::open_backup(open(api, name).await?, id).await
+}
+
+/// Opens a volume's repository, if the caller may read the volume.
+async fn open(api: &Shared, name: &str) -> Result<read::Opened, Problem> {
+    let admit = |role| require_role(api, &format!("a service that mounts volume {name}"), role);
+    read::Opened::new(&Scoped::new(&api.context, api.namespace()), name, admit).await
 }

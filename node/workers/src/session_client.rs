@@ -1,4 +1,4 @@
-//! The client's side of a session, for handlers that run one on their caller's behalf.
+//! The client's side of a session, for workers and for handlers that run one on their caller's behalf.
 
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{Decoder, Frame};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use rialto_node_runner::{Failure, Name, joined, succeeded, supervise};
 use rialto_operations::sources::{Action, Duties, Follower, Outcome, Refusal, Status};
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::setting::SettingChange;
@@ -11,10 +12,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::git;
 use super::task::GitTask;
-use super::{deploy, git};
-use crate::Api;
-use crate::http::error::Problem;
+use crate::Context;
 
 /// The pause before another look, while the peer has just started or after a failed report.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ struct Signals {
 
 impl Followers {
     /// Makes a source's follower poll. One that has not started yet polls first anyway.
-    pub(super) fn poll_soon(&self, namespace: &str, name: &str) {
+    pub fn poll_soon(&self, namespace: &str, name: &str) {
         if let Some(running) = self.lock().get(&(namespace.to_owned(), name.to_owned())) {
             running.signals.pushed.notify_one();
         }
@@ -52,28 +52,35 @@ impl Followers {
     }
 }
 
+pub fn start(context: &Arc<Context>) {
+    // After a panic in one follower, the others continue.
+    let state = (context.clone(), JoinSet::new());
+    supervise(Name::Sources, &context.closing, state, |(context, tasks)| Box::pin(serve(context, tasks)));
+}
+
 /// Follows this peer's sources until the brain stops. Without any, it only waits for a change of the cluster.
-pub async fn serve(api: Arc<Api>) {
-    let (me, mut tasks) = (api.me, JoinSet::new());
+async fn serve(context: &Arc<Context>, tasks: &mut JoinSet<Result<(), Failure>>) -> Result<(), Failure> {
+    let me = context.me;
     loop {
-        let changed = api.handle.cluster_change();
-        let Some(duties) = api.handle.watch(move |brain, now| Duties::of(brain.view(now), me)).await else { return };
+        let changed = context.handle.cluster_change();
+        let duties = context.watch(move |view| Duties::of(view, me)).await?;
         for (namespace, name) in &duties.stale {
-            report(&api, namespace, name, None).await;
+            report(context, namespace, name, None).await;
         }
-        assign(&api, duties.followed.into_iter().collect(), &mut tasks);
+        assign(context, duties.followed.into_iter().collect(), tasks);
+        succeeded();
         tokio::select! {
-            is_running = changed => if !is_running { return },
+            is_running = changed => if !is_running { return Ok(()) },
             () = sleep(PAUSE), if duties.is_early => {}
             // The source may have returned to this peer while its follower stopped.
-            Some(ended) = tasks.join_next() => if ended.is_err() { sleep(PAUSE).await },
+            Some(ended) = tasks.join_next() => joined(ended)??,
         }
     }
 }
 
 /// Wakes the followers whose duty has changed or ended, and starts the missing ones.
-fn assign(api: &Arc<Api>, mut followed: BTreeMap<Key, [u64; 3]>, tasks: &mut JoinSet<()>) {
-    let mut all = api.followers.lock();
+fn assign(context: &Arc<Context>, mut followed: BTreeMap<Key, [u64; 3]>, tasks: &mut JoinSet<Result<(), Failure>>) {
+    let mut all = context.followers.lock();
     for (key, running) in all.iter_mut() {
         let duty = followed.remove(key);
         if std::mem::replace(&mut running.duty, duty) != duty {
@@ -83,20 +90,21 @@ fn assign(api: &Arc<Api>, mut followed: BTreeMap<Key, [u64; 3]>, tasks: &mut Joi
     let mut new = Vec::new();
     for (key, duty) in followed {
         let shared = all.iter().find(|((namespace, _), _)| *namespace == key.0).map(|(_, other)| other.git.clone());
-        let (git, signals) = (shared.unwrap_or_else(|| Arc::new(GitTask::new(api, &key.0))), Arc::<Signals>::default());
+        let (git, signals) =
+            (shared.unwrap_or_else(|| Arc::new(GitTask::new(context, &key.0))), Arc::<Signals>::default());
         all.insert(key.clone(), Running { signals: signals.clone(), git: git.clone(), duty: Some(duty) });
-        new.push(Driver { api: api.clone(), key, signals, git });
+        new.push(Driver { context: context.clone(), key, signals, git });
     }
     // Dropping a driver takes the lock.
     drop(all);
     for driver in new {
-        tasks.spawn(async move { drop(driver.follow().await) });
+        tasks.spawn(async move { driver.follow().await });
     }
 }
 
 /// Connects one follower to the world.
 struct Driver {
-    api: Arc<Api>,
+    context: Arc<Context>,
     key: Key,
     signals: Arc<Signals>,
     git: Arc<GitTask>,
@@ -104,14 +112,14 @@ struct Driver {
 
 impl Driver {
     /// Fails only if the peer shuts down.
-    async fn follow(&self) -> Result<(), Problem> {
-        let (api, (namespace, name)) = (&self.api, &self.key);
-        let (mut follower, mut outcome, mut fetched) = (Follower::new(api.me, namespace, name), None, None);
+    async fn follow(&self) -> Result<(), Failure> {
+        let (context, (namespace, name)) = (&self.context, &self.key);
+        let (mut follower, mut outcome, mut fetched) = (Follower::new(context.me, namespace, name), None, None);
         loop {
             let last = outcome.take();
-            let step = api.handle.read(move |brain, now| (follower.step(brain.view(now), now.ms, last), follower));
+            let step = context.handle.read(move |brain, now| (follower.step(brain.view(now), now.ms, last), follower));
             let action;
-            (action, follower) = step.await.ok_or_else(Problem::going_down)?;
+            (action, follower) = step.await.ok_or(Failure::Closed)?;
             match action {
                 Action::Poll { spec, known } => {
                     // The earlier checkout holds one of the task's turns.
@@ -124,15 +132,16 @@ impl Driver {
                 }
                 Action::Deploy { author } => {
                     outcome = Some(Outcome::Deployed(match fetched.take() {
-                        Some(fetched) => deploy::deploy(api, namespace, &author, fetched).await,
+                        Some(fetched) => context.host()?.deploy_commit(namespace, &author, fetched).await,
                         None => Err(Refusal::Cluster("its files are gone".into())),
                     }));
                 }
                 Action::Restore { author, revision } => {
-                    outcome = Some(Outcome::Restored(deploy::restore(api, namespace, &author, name, &revision).await));
+                    let restored = context.host()?.roll_back(namespace, &author, name, &revision).await;
+                    outcome = Some(Outcome::Restored(restored));
                 }
                 Action::Report(status) => {
-                    if !report(api, namespace, name, Some(&status)).await {
+                    if !report(context, namespace, name, Some(&status)).await {
                         sleep(PAUSE).await;
                     }
                 }
@@ -152,12 +161,12 @@ impl Driver {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        self.api.followers.lock().remove(&self.key);
+        self.context.followers.lock().remove(&self.key);
     }
 }
 
 /// Replaces or deletes this peer's report. Returns whether that has succeeded.
-async fn report(api: &Api, namespace: &str, name: &str, status: Option<&Status>) -> bool {
-    let written = api.handle.submit(ClientRequest::Setting(SettingChange::report(namespace, name, status))).await;
+async fn report(context: &Context, namespace: &str, name: &str, status: Option<&Status>) -> bool {
+    let written = context.handle.submit(ClientRequest::Setting(SettingChange::report(namespace, name, status))).await;
     written.inspect_err(|error| tracing::warn!(namespace, name, %error, "cannot report on a source")).is_ok()
 }

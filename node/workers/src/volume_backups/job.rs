@@ -17,18 +17,16 @@ use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::backup_record::{BackupEvent, StoredBackup};
 use rialto_protocol::model::backup_task::BackupTask;
 use rialto_protocol::model::namespace::unqualify;
+use rialto_protocol::model::system_task::SystemKind;
 use rialto_protocol::view::BackupJob;
 use tokio::sync::{Mutex as Turn, Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::dump;
 use super::task::{Plan, credentials};
-use super::{dump, sentence};
-use crate::Shared;
-use crate::http::error::Problem;
+use crate::Scoped;
+use crate::http::error::{Problem, sentence};
 
-/// The number of backups, and of readers of backups, that one namespace runs at once through this peer.
-const WRITERS_MAX: usize = 2;
-const READERS_MAX: usize = 4;
 /// How long a record may take to become durable.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the progress of a snapshot is read.
@@ -48,15 +46,17 @@ pub type Progress = watch::Sender<VolumeBackupLine>;
 pub struct Jobs {
     /// By stored name. A volume has one backup at a time.
     turns: Mutex<BTreeMap<String, Weak<Turn<()>>>>,
+    /// These also bound the work of all namespaces together.
     writers: Pool,
     pub(super) readers: Pool,
-    /// Notified when a volume's turn has ended.
+    /// Notified when a requested backup has ended its turn.
     pub(super) ended: Arc<Notify>,
 }
 
 impl Default for Jobs {
     fn default() -> Self {
-        let (writers, readers) = (Pool::new(WRITERS_MAX), Pool::new(READERS_MAX));
+        let writers = Pool::new(SystemKind::BackupWriter.tasks_max());
+        let readers = Pool::new(SystemKind::BackupReader.tasks_max());
         Self { turns: Mutex::default(), writers, readers, ended: Arc::default() }
     }
 }
@@ -76,18 +76,18 @@ pub fn step(step: &str, bytes: u64, total_bytes: u64) -> VolumeBackupLine {
 }
 
 /// Reads the current settings of a volume of this machine.
-pub async fn find(api: &Shared, stored: &str) -> Result<BackupJob, Problem> {
+pub async fn find(scoped: &Scoped, stored: &str) -> Result<BackupJob, Problem> {
     let name = stored.to_string();
-    let found = api.read(move |view| view.backup_job(&name)).await?;
+    let found = scoped.read(move |view| view.backup_job(&name)).await?;
     found.map_err(|why| {
         Problem::new(ErrorCode::Conflict, format!("cannot back up volume {}: {why}", unqualify(stored).1))
     })
 }
 
 /// Takes a backup that a user has asked for. It follows one that is running, whose data is older than the request.
-pub async fn run_requested(api: &Shared, stored: &str, progress: &Progress) -> Result<VolumeBackupLine, Problem> {
+pub async fn run_requested(scoped: &Scoped, stored: &str, progress: &Progress) -> Result<VolumeBackupLine, Problem> {
     let mut admitted = std::pin::pin!(async {
-        (api.backups.turn_of(stored).lock_owned().await, api.backups.writers.take(api.namespace()).await)
+        (scoped.backups.turn_of(stored).lock_owned().await, scoped.backups.writers.take(scoped.namespace()).await)
     });
     let (turn, _permit) = match timeout(Duration::ZERO, &mut admitted).await {
         Ok(admission) => admission,
@@ -96,46 +96,46 @@ pub async fn run_requested(api: &Shared, stored: &str, progress: &Progress) -> R
             admitted.await
         }
     };
-    let result = async { attempt(api, &find(api, stored).await?, false, progress).await? }.await;
+    let result = async { attempt(scoped, &find(scoped, stored).await?, false, progress).await? }.await;
     drop(turn);
-    api.backups.ended.notify_one();
+    scoped.backups.ended.notify_one();
     result
 }
 
 /// Takes a backup if one is still due. The caller holds the volume's turn. It fails only if it records nothing.
-pub async fn run_scheduled(api: &Shared, stored: &str) -> Result<(), Problem> {
-    let _permit = api.backups.writers.take(api.namespace()).await;
-    let job = find(api, stored).await?;
+pub(super) async fn run_scheduled(scoped: &Scoped, stored: &str) -> Result<(), Problem> {
+    let _permit = scoped.backups.writers.take(scoped.namespace()).await;
+    let job = find(scoped, stored).await?;
     if job.is_unfinished {
         let message = "it was interrupted, because its peer stopped or the volume changed machines";
-        record(api, &job, BackupEvent::Failed(message.into())).await?;
+        record(scoped, &job, BackupEvent::Failed(message.into())).await?;
     } else if job.due_in_ms == 0 {
         // The record has the outcome.
-        let _ = attempt(api, &job, job.is_retry, &watch::Sender::new(step("", 0, 0))).await?;
+        let _ = attempt(scoped, &job, job.is_retry, &watch::Sender::new(step("", 0, 0))).await?;
     }
     Ok(())
 }
 
 /// Runs one attempt between its two records. The outer error is that of a record, and the inner one that of the backup.
 async fn attempt(
-    api: &Shared,
+    scoped: &Scoped,
     job: &BackupJob,
     is_retry: bool,
     progress: &Progress,
 ) -> Result<Result<VolumeBackupLine, Problem>, Problem> {
-    record(api, job, BackupEvent::Started { to: job.target.to_string(), is_retry }).await?;
+    record(scoped, job, BackupEvent::Started { to: job.target.to_string(), is_retry }).await?;
     let result = tokio::select! {
-        result = back_up(api, job, progress) => result,
-        () = api.closing.cancelled() => return Err(Problem::going_down()),
+        result = back_up(scoped, job, progress) => result,
+        () = scoped.closing.cancelled() => return Err(Problem::going_down()),
     };
     let (saved, warning) = match result {
         Ok(stored) => stored,
         Err(problem) => {
-            let (namespace, volume, error) = (api.namespace(), unqualify(&job.volume.name).1, sentence(&problem));
+            let (namespace, volume, error) = (scoped.namespace(), unqualify(&job.volume.name).1, sentence(&problem));
             tracing::warn!(namespace, volume, %error, "cannot back up a volume");
-            record(api, job, BackupEvent::Failed(error)).await?;
+            record(scoped, job, BackupEvent::Failed(error)).await?;
             let mut body = problem.into_body();
-            body.message = format!("cannot back up volume {volume} on {}: {}", api.machine, body.message);
+            body.message = format!("cannot back up volume {volume} on {}: {}", scoped.machine, body.message);
             return Ok(Err(body.into()));
         }
     };
@@ -143,34 +143,34 @@ async fn attempt(
     let mut stored = StoredBackup::default();
     (stored.id, stored.bytes, stored.is_dump) = (id.clone(), bytes, !job.dump.is_empty());
     (stored.to, stored.secret, stored.warning) = (job.target.to_string(), job.secret.clone(), warning.clone());
-    record(api, job, BackupEvent::Succeeded(stored)).await?;
+    record(scoped, job, BackupEvent::Succeeded(stored)).await?;
     let repository = job.target.of_volume(&job.volume.name).to_string();
     Ok(Ok(VolumeBackupLine::Saved { id, repository, bytes, added_bytes, warning }))
 }
 
 /// Stores a backup and applies the retention. Returns the backup, and why old backups remain if they do.
-async fn back_up(api: &Shared, job: &BackupJob, progress: &Progress) -> Result<(Saved, Option<String>), Problem> {
+async fn back_up(scoped: &Scoped, job: &BackupJob, progress: &Progress) -> Result<(Saved, Option<String>), Problem> {
     progress.send_replace(step(OPENING, 0, 0));
     let (repository, tag) = (job.target.of_volume(&job.volume.name), job.volume.id.hex());
-    let credentials = credentials(api, &job.secret, &repository).await?;
+    let credentials = credentials(scoped, &job.secret, &repository).await?;
     let places = (job.target.clone(), repository.clone());
-    let machine = api.read(move |view| view.restic_machine((&places.0, &places.1), None, true)).await?;
+    let machine = scoped.read(move |view| view.restic_machine((&places.0, &places.1), None, true)).await?;
     let machine = machine.map_err(|message| Problem::new(ErrorCode::Denied, message))?;
     let plan =
         Plan { machine, repository: &repository, credentials: &credentials, read_only: false, creates_directory: true };
-    let mut restic: Restic = plan.start(api, None, ()).await?;
+    let mut restic: Restic = plan.start(scoped, None, ()).await?;
     restic.prepare().await?;
     let saved = if job.dump.is_empty() {
         // A snapshot pauses the volume's tasks, so it follows the check of the target. Only a new task can mount it.
         drop(restic);
-        let (data, snapshot) = take_snapshot(api, job, progress).await?;
-        restic = plan.start(api, Some(&data), snapshot).await?;
+        let (data, snapshot) = take_snapshot(scoped, job, progress).await?;
+        restic = plan.start(scoped, Some(&data), snapshot).await?;
         let saved = restic.back_up(BackupTask::DATA, &tag, |done| {
             progress.send_replace(step("saving the files", done.bytes, done.total_bytes));
         });
         saved.await?
     } else {
-        dump::store(api, job, &restic, &tag, progress).await?
+        dump::store(scoped, job, &restic, &tag, progress).await?
     };
     if !job.keep.is_empty() {
         progress.send_replace(step("deleting old backups", 0, 0));
@@ -182,14 +182,14 @@ async fn back_up(api: &Shared, job: &BackupJob, progress: &Progress) -> Result<(
 
 /// Returns the directory with the volume's files, and the snapshot that holds them. An unused volume needs none.
 async fn take_snapshot(
-    api: &Shared,
+    scoped: &Scoped,
     job: &BackupJob,
     progress: &Progress,
 ) -> Result<(PathBuf, Option<OpenSnapshot>), Problem> {
     let unsupported = || Problem::new(ErrorCode::NotSupported, "this peer cannot take snapshots");
     let failed = |error: io::Error| Problem::new(ErrorCode::Conflict, format!("cannot take a snapshot: {error}"));
-    let (snapshots, copied) = (api.snapshots.as_ref().ok_or_else(unsupported)?, Arc::new(Copied::default()));
-    let (unused, id, data) = (snapshots.clone(), job.volume.id, api.here.data.clone());
+    let (snapshots, copied) = (scoped.snapshots.as_ref().ok_or_else(unsupported)?, Arc::new(Copied::default()));
+    let (unused, id, data) = (snapshots.clone(), job.volume.id, scoped.data.clone());
     let empty = on_thread(move || match unused.is_unused(id) && !VolumeStore::open(&data)?.is_missing(id) {
         true => backup_source::empty(&data).map(Some),
         false => Ok(None),
@@ -214,12 +214,13 @@ async fn take_snapshot(
     }
 }
 
-async fn record(api: &Shared, job: &BackupJob, event: BackupEvent) -> Result<(), Problem> {
+async fn record(scoped: &Scoped, job: &BackupJob, event: BackupEvent) -> Result<(), Problem> {
     let request = ClientRequest::VolumeBackup { name: job.volume.name.clone(), event };
     let late = |_| {
-        let message = format!("{} cannot record the backup, because its disk is full or does not respond", api.machine);
+        let message =
+            format!("{} cannot record the backup, because its disk is full or does not respond", scoped.machine);
         Problem::new(ErrorCode::TimedOut, message)
     };
-    timeout(RECORD_TIMEOUT, api.handle.submit(request)).await.map_err(late)??;
+    timeout(RECORD_TIMEOUT, scoped.handle.submit(request)).await.map_err(late)??;
     Ok(())
 }

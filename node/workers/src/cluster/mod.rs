@@ -1,0 +1,3 @@
+//! The work for the cluster as a whole.
+
+pub mod scheduled_backups;
