@@ -91,6 +91,10 @@ impl Agent {
         solicit: &Solicit,
         response: BidResponse,
     ) -> BidResponse {
+        if solicit.need.0.is_empty() {
+            // A system task must not become the unit in which this machine keeps spare rights for services.
+            return response;
+        }
         let namespace = &solicit.app.namespace;
         let BidResponse::Bid(bid) = &response else { return response };
         let (Some(at), Some(reservation)) = (self.situation(env, namespace), self.bidder.reservation(&bid.bid)) else {
