@@ -176,10 +176,11 @@ mod tests {
             ("7d", 604_800_000),
             ("500ms", 500),
             ("1h30m", 5_400_000),
+            ("1.5h", 5_400_000),
         ] {
             assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for text in ["", "0s", "30", "s", "-1s", "1.5h", "1 s", "9999999999999999999s", "3s4", "2y", "999d", "½h"] {
+        for text in ["", "0s", "30", "s", "-1s", "1..5h", "1 s", "9999999999999999999s", "3s4", "2y", "999d", "½h"] {
             assert!(duration(text).is_err(), "{text}");
         }
     }
