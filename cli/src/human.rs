@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use rialto_primitives::parse_duration_ms;
 
 /// Formats bytes in the largest unit that gives at least 1: `64 MiB`, `1.5 GiB`.
 pub fn bytes(bytes: u64) -> String {
@@ -98,26 +99,7 @@ pub fn stamp(ms: u64) -> String {
 /// A message that describes the expected format.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("'{text}' is not a positive duration; expected a value such as 30s, 5m or 24h");
-    let mut rest = text;
-    let mut total: u64 = 0;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
-        let (number, behind) = rest.split_at(digits);
-        let letters = behind.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(behind.len());
-        let (unit, behind) = behind.split_at(letters);
-        let unit = match unit {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" | "min" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return Err(wrong()),
-        };
-        let ms = number.parse::<u64>().ok().and_then(|n| n.checked_mul(unit)).ok_or_else(wrong)?;
-        total = total.checked_add(ms).ok_or_else(wrong)?;
-        rest = behind;
-    }
-    match total {
+    match parse_duration_ms(text).ok_or_else(wrong)? {
         0 => Err(wrong()),
         // More than a year is probably a typo. The limit also keeps deadlines from overflowing.
         ms if ms > 366 * 86_400_000 => Err(format!("'{text}' is longer than a year")),

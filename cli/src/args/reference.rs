@@ -29,8 +29,8 @@ fn page() -> String {
         let links: Vec<String> = names.iter().map(|name| format!("[`{name}`](#rialto-{name})")).collect();
         let _ = writeln!(page, "| {heading} | {} |", links.join(", "));
     }
-    page += "\nA task is named `APP.SERVICE.SLOT`, such as `shop.web.1`. A duration is a number with the unit `ms`, `s`,\n\
-             `m`, `h` or `d`. Units can be combined, as in `1h30m`.\n";
+    page += "\nA task is named `APP.SERVICE.SLOT`, such as `shop.web.1`. [Durations and sizes](units.md) look like\n\
+             `1h30m` and `2Gi`.\n";
     page += "\n## Global options\n\nEvery command accepts these options, except that `--version` stands alone.\n";
     page += &arguments(&root, root.get_arguments());
     page += "\n## Environment variables\n";

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use rialto_primitives::parse_size;
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
 
 /// A size in bytes.
@@ -15,29 +16,10 @@ impl FromStr for Size {
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong =
             || format!("{text:?} is not a valid size; use bytes or a number with k, m, g or t, such as 512m or 16GiB");
-        let trimmed = text.trim();
-        let digits = trimmed.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(trimmed.len());
-        let (number, unit) = trimmed.split_at(digits);
-        let power = match unit.trim().to_ascii_lowercase().as_str() {
-            "" | "b" => 0,
-            "k" | "kb" | "ki" | "kib" => 1,
-            "m" | "mb" | "mi" | "mib" => 2,
-            "g" | "gb" | "gi" | "gib" => 3,
-            "t" | "tb" | "ti" | "tib" => 4,
-            _ => return Err(wrong()),
-        };
-        let factor = 1u64 << (10 * power);
-        let bytes = match number.parse::<u64>() {
-            Ok(whole) => whole.checked_mul(factor).ok_or_else(wrong)?,
-            Err(_) => {
-                let bytes = number.parse::<f64>().map_err(|_| wrong())? * factor as f64;
-                if power == 0 || bytes >= u64::MAX as f64 {
-                    return Err(wrong());
-                }
-                bytes as u64
-            }
-        };
-        if bytes == 0 { Err(wrong()) } else { Ok(Self(bytes)) }
+        let bytes = parse_size(text).ok_or_else(wrong)?;
+        // A fraction of bytes, such as `1.5`, has lost its unit.
+        let lacks_unit = text.contains('.') && !text.to_ascii_lowercase().contains(['k', 'm', 'g', 't']);
+        if bytes == 0 || lacks_unit { Err(wrong()) } else { Ok(Self(bytes)) }
     }
 }
 

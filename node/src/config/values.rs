@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 use rialto_node_task::userns::Remap;
+use rialto_primitives::parse_duration_ms;
 use rialto_protocol::model::Range;
 use rialto_protocol::model::network::OverflowRange;
 use serde::{Deserialize, Deserializer};
@@ -136,18 +137,7 @@ impl FromStr for TimeLimit {
         }
         let wrong =
             || format!("{text:?} is not a valid duration; use a value such as 500ms, 60s, 5m, 1h, 7d or `forever`");
-        let digits = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
-        let (number, unit) = text.split_at(digits);
-        let unit_ms = match unit {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return Err(wrong()),
-        };
-        let number: u64 = number.parse().map_err(|_| wrong())?;
-        number.checked_mul(unit_ms).map(|ms| Self(Some(ms))).ok_or_else(wrong)
+        parse_duration_ms(text).map(|ms| Self(Some(ms))).ok_or_else(wrong)
     }
 }
 

@@ -19,6 +19,12 @@ fn read(flags: &str, variables: &[(&str, &str)], toml: &str, is_root: bool) -> R
 }
 
 #[test]
+fn time_limits_combine_units() {
+    assert_eq!("1h30m".parse(), Ok(rialto_node::config::TimeLimit(Some(5_400_000))));
+    assert!("0".parse::<rialto_node::config::TimeLimit>().is_err());
+}
+
+#[test]
 fn flag_over_variable_over_file_over_default() {
     let toml = "name = \"from-file\"\nmemory = \"1g\"\ndns = \"none\"\ncpus = 1.5\n[labels]\nzone = \"file\"\n";
     let variables = [("RIALTO_NAME", "from-variable"), ("RIALTO_MEMORY", "2g"), ("RIALTO_LISTEN", "")];

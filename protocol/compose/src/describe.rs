@@ -99,7 +99,9 @@ fn of(shape: Shape) -> Value {
         Shape::Text => json!({"type": ["string", "number"]}),
         Shape::Switch => json!({"type": ["boolean", "string"], "enum": [true, false, "true", "false"]}),
         Shape::Integer(least, most) => json!({"type": "integer", "minimum": least, "maximum": most}),
-        Shape::Duration => json!({"type": "string", "pattern": "^([0-9]+(ms|s|m|h|d))+$"}),
+        Shape::Duration => {
+            json!({"type": "string", "pattern": r"^(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|[uµμ]s|ms|s|min|m|h|d|w))+)$"})
+        }
         Shape::OneOf(words) => json!({"type": "string", "enum": words}),
         Shape::Words => json!({"type": "array", "items": text(), "uniqueItems": true}),
         Shape::OneOrMore => json!({"oneOf": [text(), {"type": "array", "items": text(), "uniqueItems": true}]}),

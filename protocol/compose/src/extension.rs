@@ -137,29 +137,7 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
 /// Parses a Compose duration, such as `10m`, `1h30m` or `1.5s`, and rounds it up to milliseconds.
 pub fn duration(text: &str) -> Result<u64, String> {
     let wrong = || format!("invalid duration '{}'; use a value such as 30s, 10m or 1h30m", shown(text));
-    let is_digit = |c: char| c.is_ascii_digit() || c == '.';
-    let (mut rest, mut nanoseconds) = (if text == "0" { "0s" } else { text }, 0.0);
-    if rest.is_empty() {
-        return Err(wrong());
-    }
-    while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c| !is_digit(c)).unwrap_or(rest.len()));
-        let (unit, after) = after.split_at(after.find(is_digit).unwrap_or(after.len()));
-        let unit = match unit {
-            "ns" => 1.0,
-            "us" | "µs" | "μs" => 1e3,
-            "ms" => 1e6,
-            "s" => 1e9,
-            "m" => 60e9,
-            "h" => 3_600e9,
-            "d" => 86_400e9,
-            "w" => 604_800e9,
-            _ => return Err(wrong()),
-        };
-        nanoseconds += (number.parse::<f64>().map_err(|_| wrong())? * unit).round();
-        rest = after;
-    }
-    let sum = f64::ceil(nanoseconds / 1e6) as u64;
+    let sum = if text == "0" { 0 } else { rialto_primitives::parse_duration_ms(text).ok_or_else(wrong)? };
     if sum > TIME_MS_MAX {
         return Err(format!("the duration '{}' exceeds 30 days", shown(text)));
     }

@@ -1,5 +1,7 @@
 //! Parses CPU and memory quantities.
 
+use rialto_primitives::parse_size;
+
 /// The maximum number of cores of one task.
 const CPUS_MAX: u64 = 100_000;
 
@@ -24,35 +26,17 @@ pub fn cpus(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Parses a size into bytes. The units are `b`, `k`, `m`, `g` and `t` (powers of 1024), also written `kb`, `KiB` and so
-/// on. A bare number means bytes. Fractions such as `1.5g` are allowed.
+/// Parses a positive size, such as `512m`, `2Gi` or `1.5g`, into bytes. A bare number means bytes.
 ///
 /// # Errors
 ///
 /// Returns a message that describes the expected syntax.
 pub fn memory(text: &str) -> Result<u64, String> {
     let wrong = || format!("invalid size '{}'; use a value such as 512m, 2g or 16GiB", shown(text));
-    let text = text.trim();
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
-    let unit: u128 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kb" | "kib" => 1 << 10,
-        "m" | "mb" | "mib" => 1 << 20,
-        "g" | "gb" | "gib" => 1 << 30,
-        "t" | "tb" | "tib" => 1 << 40,
-        _ => return Err(wrong()),
-    };
-    let (whole, part) = number.split_once('.').unwrap_or((number, ""));
-    if (whole.is_empty() && part.is_empty()) || part.contains('.') || whole.len() > 18 || part.len() > 12 {
-        return Err(wrong());
-    }
-    let parse = |s: &str| if s.is_empty() { Ok(0) } else { s.parse::<u128>().map_err(|_| wrong()) };
-    let bytes = parse(whole)? * unit + parse(part)? * unit / 10u128.pow(part.len() as u32);
-    match u64::try_from(bytes) {
-        Ok(0) => Err("the size must be above 0; omit the key for no limit".into()),
+    match parse_size(text).ok_or_else(wrong)? {
+        0 => Err("the size must be above 0; omit the key for no limit".into()),
         // Some stored and transmitted formats use signed integers.
-        Ok(bytes) if bytes <= i64::MAX as u64 => Ok(bytes),
+        bytes if bytes <= i64::MAX as u64 => Ok(bytes),
         _ => Err(format!("the size '{}' is too large", shown(text))),
     }
 }
@@ -117,6 +101,7 @@ mod tests {
             ("512m", 512 << 20),
             ("512M", 512 << 20),
             ("2g", 2 << 30),
+            ("2Gi", 2 << 30),
             ("16GiB", 16 << 30),
             ("1.5g", 3 << 29),
             ("64 MiB", 64 << 20),

@@ -1,5 +1,7 @@
 //! Small rules that the brain, the daemon, its child processes and the CLI share. None of them performs I/O or reads a clock.
 
 mod backoff;
+mod units;
 
 pub use backoff::Backoff;
+pub use units::{parse_duration_ms, parse_size};

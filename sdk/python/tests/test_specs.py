@@ -25,6 +25,11 @@ def test_options_become_fields_of_the_api():
     ]
 
 
+@pytest.mark.parametrize("memory", ["2g", "2GB", "2Gi", "2 GiB", 2 << 30])
+def test_sizes_are_powers_of_1024(memory):
+    assert rialto.service("web:1", memory=memory)["limits"] == {"memory_bytes": 2 << 30}
+
+
 @pytest.mark.parametrize(
     ("options", "message"),
     [

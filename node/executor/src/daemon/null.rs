@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_runner::{Failure, Name, succeeded, supervise};
+use rialto_primitives::parse_duration_ms;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::{Health, TaskSpec};
@@ -127,16 +128,15 @@ fn lifetime(command: &[String]) -> Lifetime {
     Lifetime::Ends(named.unwrap_or_default())
 }
 
-/// Parses `5`, `5s` or `250ms`.
+/// Parses a duration, or seconds as `sleep` reads them, such as `5` or `infinity`.
 fn duration(text: &str) -> Option<Duration> {
-    let (digits, unit) = match text.strip_suffix("ms") {
-        Some(digits) => (digits, 0.001),
-        None => (text.strip_suffix('s').unwrap_or(text), 1.0),
+    let seconds = match parse_duration_ms(text) {
+        Some(ms) => ms as f64 / 1000.0,
+        None => text.strip_suffix('s').unwrap_or(text).parse().ok()?,
     };
-    let seconds: f64 = digits.parse().ok()?;
     // A timer supports about two years at most, so cap the duration at one.
     const SECONDS_MAX: f64 = 86_400.0 * 365.0;
-    (seconds >= 0.0).then(|| Duration::from_secs_f64((seconds * unit).min(SECONDS_MAX)))
+    (seconds >= 0.0).then(|| Duration::from_secs_f64(seconds.min(SECONDS_MAX)))
 }
 
 #[cfg(test)]
@@ -151,6 +151,8 @@ mod tests {
         assert_eq!(of(&["sleep", "5"]), Lifetime::Ends(Duration::from_secs(5)));
         assert_eq!(of(&["sleep", "0.5s"]), Lifetime::Ends(Duration::from_millis(500)));
         assert_eq!(of(&["250ms"]), Lifetime::Ends(Duration::from_millis(250)));
+        assert_eq!(of(&["1h30m"]), Lifetime::Ends(Duration::from_secs(5_400)));
+        assert_eq!(of(&["sleep", "infinity"]), Lifetime::Ends(Duration::from_secs(365 * 86_400)));
         assert_eq!(of(&["forever"]), Lifetime::Forever);
         for odd in ["-1s", "nans", "infs", "1e400", "ms"] {
             assert!(matches!(of(&[odd]), Lifetime::Ends(_)), "{odd}");

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-_SIZE = re.compile(r"\s*(\d+\.?\d*|\.\d+)\s*(?:([kmgt])(?:i?b)?|b)?\s*", re.IGNORECASE)
+_SIZE = re.compile(r"\s*(\d+\.?\d*|\.\d+)\s*(?:([kmgt])i?b?|b)?\s*", re.IGNORECASE)
 _CONSTRAINT = re.compile(r"\s*node\.(?:hostname|labels\.([^\s=!]+))\s*(==|!=)\s*(\S.*)")
 
 
@@ -75,7 +75,7 @@ def is_spare(service: Mapping[str, Any]) -> bool:
 
 
 def size(value: str | int) -> int:
-    """Returns the bytes in a size such as `512m` or `1.5GiB`."""
+    """Returns the bytes in a size such as `512m`, `2Gi` or `1.5GiB`."""
     match = _SIZE.fullmatch(str(value))
     count = int(float(match[1]) * 1024 ** " kmgt".index((match[2] or " ").lower())) if match else 0
     if count <= 0:
