@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use rialto_primitives::parse_duration_ms;
+use rialto_primitives::{decimal, parse_duration_ms};
 
 /// Formats bytes in the largest unit that gives at least 1: `64 MiB`, `1.5 GiB`.
 pub fn bytes(bytes: u64) -> String {
@@ -20,8 +20,7 @@ pub fn bytes(bytes: u64) -> String {
 
 /// Formats millicores as cores: `0.5`, `2`.
 pub fn cores(millis: u64) -> String {
-    let shown = format!("{}.{:03}", millis / 1000, millis % 1000);
-    shown.trim_end_matches('0').trim_end_matches('.').to_string()
+    decimal(millis, 3)
 }
 
 /// Formats an exit code, with its signal if it has one: `1`, `143, SIGTERM`.

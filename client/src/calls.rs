@@ -17,6 +17,7 @@ mod volumes;
 
 pub use frameworks::EventRange;
 pub use images::Naming;
+pub(crate) use rialto_primitives::percent_encode as escaped;
 pub use tasks::{Part, Wait};
 
 /// Builds a path with a query string.
@@ -33,16 +34,6 @@ impl Query {
             self.0 += &format!("{mark}{key}={}", escaped(value));
         }
     }
-}
-
-/// Percent-encodes everything but the unreserved characters (RFC 3986, 2.3).
-pub(crate) fn escaped(text: &str) -> String {
-    text.bytes()
-        .map(|byte| match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
-            other => format!("%{other:02X}"),
-        })
-        .collect()
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rialto_node_base::background;
 use rialto_node_base::pool::Pool;
+pub use rialto_primitives::percent_encode as encode;
 use rialto_protocol::api::ErrorBody;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::access::Scope;
@@ -162,16 +163,4 @@ pub async fn error_response(response: Response<Body>) -> Problem {
         Ok(body) => Problem::from(body).with_status(status),
         Err(_) => Problem::new(rialto_protocol::api::ErrorCode::Internal, format!("the peer responded with {status}")),
     }
-}
-
-/// Percent-encodes a path segment. Letters, digits and `-._~` are kept (RFC 3986).
-pub fn encode(segment: &str) -> String {
-    use std::fmt::Write;
-    segment.bytes().fold(String::with_capacity(segment.len()), |mut text, byte| {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => text.push(byte as char),
-            _ => drop(write!(text, "%{byte:02X}")),
-        }
-        text
-    })
 }

@@ -1,5 +1,7 @@
 //! Formats resource names, amounts and durations for messages.
 
+use rialto_primitives::decimal;
+
 use crate::model::resources::{
     CPU_MILLIS, DISK_BYTES, GPU_SHARE, GPU_WHOLE, GPUS, MEMORY_BYTES, PORT_PREFIX, SPARE_CPU_MILLIS, SPARE_MEMORY_BYTES,
 };
@@ -25,11 +27,11 @@ pub fn dimension(name: &str) -> String {
 pub fn amount(name: &str, amount: u64) -> String {
     match name {
         CPU_MILLIS | SPARE_CPU_MILLIS => {
-            format!("{} core{}", thousandths(amount), if amount == 1000 { "" } else { "s" })
+            format!("{} core{}", decimal(amount, 3), if amount == 1000 { "" } else { "s" })
         }
         MEMORY_BYTES | SPARE_MEMORY_BYTES | DISK_BYTES => bytes(amount),
         GPUS => format!("{amount} GPU{}", if amount == 1 { "" } else { "s" }),
-        GPU_SHARE => format!("{} of a GPU", thousandths(amount * 1000 / GPU_WHOLE)),
+        GPU_SHARE => format!("{} of a GPU", decimal(amount * 1000 / GPU_WHOLE, 3)),
         _ => amount.to_string(),
     }
 }
@@ -37,7 +39,7 @@ pub fn amount(name: &str, amount: u64) -> String {
 /// Formats an amount in a dimension of quotas, where all GPUs count together: `2.5 GPUs`.
 pub fn quota_amount(name: &str, n: u64) -> String {
     match name {
-        GPU_SHARE => format!("{} GPU{}", thousandths(n), if n == GPU_WHOLE { "" } else { "s" }),
+        GPU_SHARE => format!("{} GPU{}", decimal(n, 3), if n == GPU_WHOLE { "" } else { "s" }),
         other => amount(other, n),
     }
 }
@@ -65,18 +67,12 @@ pub fn count(number: u64, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
 
-fn thousandths(amount: u64) -> String {
-    let shown = format!("{}.{:03}", amount / 1000, amount % 1000);
-    shown.trim_end_matches('0').trim_end_matches('.').to_string()
-}
-
 /// Formats a size in the largest unit that gives a value of at least 1.
 fn bytes(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let unit = (bytes.max(1).ilog2() / 10) as usize;
     let hundredths = (u128::from(bytes) * 100) >> (10 * unit);
-    let shown = format!("{}.{:02}", hundredths / 100, hundredths % 100);
-    format!("{} {}", shown.trim_end_matches('0').trim_end_matches('.'), units[unit])
+    format!("{} {}", decimal(hundredths as u64, 2), units[unit])
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
 
+use rialto_primitives::decimal;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -226,11 +227,4 @@ fn size(bytes: u64) -> String {
         Some((unit, bits)) => format!("{}{unit}", bytes >> bits),
         None => bytes.to_string(),
     }
-}
-
-/// Writes a number that is stored with `places` decimal places.
-fn decimal(number: u64, places: usize) -> String {
-    let digits = format!("{number:0width$}", width = places + 1);
-    let (whole, fraction) = digits.split_at(digits.len() - places);
-    format!("{whole}.{fraction}").trim_end_matches('0').trim_end_matches('.').into()
 }
