@@ -5,7 +5,10 @@
 //! - [`write_ahead_log`]: a log that makes small writes durable before they reach a database.
 //!
 //! Release 0a461c7 can read the first two kinds of file, and their modules read the files of that release.
+//!
+//! [`atomic_file`] replaces a file of any format, with the durability that the caller needs.
 
+pub mod atomic_file;
 pub mod database;
 pub mod state_file;
 pub mod write_ahead_log;

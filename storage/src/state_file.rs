@@ -4,10 +4,12 @@
 //! 0 and a tab for 1, and another newline. A JSON file therefore stays valid for programs that know nothing of the
 //! checksum, such as the running shims of release 0a461c7.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Read, Write};
+use std::fs::{File, Permissions};
+use std::io::{self, Read};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
+
+use crate::atomic_file::{self, Durability};
 
 /// The number of bytes that the checksum adds to a file.
 pub const CHECKSUM_BYTES: usize = 66;
@@ -43,16 +45,12 @@ pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Like [`write()`], but adds no checksum. It is for files whose format allows none.
 pub fn write_plain(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
-    let mut file = File::options().write(true).create(true).truncate(true).mode(MODE).open(&temporary)?;
+    let file = File::options().write(true).create(true).truncate(true).mode(MODE).open(&temporary)?;
     // A temporary file left by a crash would otherwise keep its old mode.
     file.set_permissions(Permissions::from_mode(MODE))?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    File::open(dir)?.sync_all()
+    atomic_file::finish(file, path, temporary.as_ref(), bytes, Durability::Durable)
 }
 
 /// Reads the content of a file that must have a checksum. Damage is an error of the kind
@@ -157,6 +155,8 @@ fn decode(text: &[u8]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     const CONTENT: &[u8] = br#"{"version":1,"exit_code":0,"ended_at":1750000000000}"#;

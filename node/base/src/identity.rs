@@ -1,8 +1,8 @@
 //! This peer's key pair and cluster membership. Both are stored only in the data directory.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use ed25519_dalek::{Signer, SigningKey, VerifyingKey};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::ledger::record::{Signature, Stored};
 use rialto_protocol::wire;
+use rialto_storage::state_file;
 use serde::{Deserialize, Serialize};
 
 pub const KEY_FILE: &str = "identity.key";
@@ -49,7 +50,7 @@ impl Identity {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let secret = random().map_err(failed)?;
-                write_durably(&path, &secret, 0o600).map_err(failed)?;
+                state_file::write_plain(&path, &secret).map_err(failed)?;
                 return Ok(Self::from_secret(secret));
             }
             Err(error) => return Err(failed(error)),
@@ -141,7 +142,7 @@ impl ClusterMembership {
     /// Writes the file atomically and durably.
     pub fn save(&self, data: &Path) -> Result<(), IdentityError> {
         let path = data.join(CLUSTER_FILE);
-        write_durably(&path, &wire::encode(self), 0o600).map_err(|error| IdentityError::Io(path, error))
+        state_file::write_plain(&path, &wire::encode(self)).map_err(|error| IdentityError::Io(path, error))
     }
 }
 
@@ -150,20 +151,6 @@ pub fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(bytes)
-}
-
-/// Replaces a file atomically and durably: a crash leaves either the old or the new contents.
-pub(crate) fn write_durably(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".new");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&draft)?;
-    // A temporary file left by a crash would otherwise keep its old mode.
-    file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&draft, path)?;
-    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ use redb::Builder;
 use rialto_protocol::Restored;
 use rialto_protocol::ledger::record::{Draft, Signature};
 use rialto_protocol::ledger::store_op::{Local, StoreOp};
+use rialto_storage::atomic_file::sync_parent;
 use rialto_storage::database::{Database, OpenError};
 use tokio::sync::mpsc;
 
@@ -109,13 +110,7 @@ fn make(path: &Path, contents: &Restored) -> Result<(), Box<dyn std::error::Erro
     drop(database);
     File::open(&making)?.sync_all()?;
     fs::rename(&making, path)?;
-    Ok(sync_directory(path)?)
-}
-
-/// Makes the name of a file durable.
-fn sync_directory(file: &Path) -> std::io::Result<()> {
-    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
-    dir.map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+    Ok(sync_parent(path)?)
 }
 
 fn reopen(path: &Path) -> Result<Database, OpenError> {

@@ -74,7 +74,7 @@ mod unpack;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -87,6 +87,7 @@ use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::Failed;
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::shipped::is_shipped;
+use rialto_storage::atomic_file::{self, Durability};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -432,11 +433,7 @@ impl Images {
     /// Writes a file atomically and syncs its content.
     fn keep(&self, place: &Path, bytes: &[u8]) -> io::Result<()> {
         let incoming = self.incoming()?;
-        let temporary = incoming.path().join("file");
-        let mut file = File::create(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(temporary, place)
+        atomic_file::replace(place, &incoming.path().join("file"), bytes, Durability::OldOrNew)
     }
 
     /// Creates a temporary directory in `incoming/`.

@@ -12,6 +12,7 @@ use rialto_node_base::sys::process::wall_ms;
 use rialto_node_task::dir::TaskDir;
 use rialto_node_task::log_file::{self, LogFile};
 use rialto_protocol::base::ids::ClaimId;
+use rialto_storage::atomic_file::{self, Durability};
 
 use crate::block::Block;
 use crate::index::{Entry, Index, Name};
@@ -161,13 +162,7 @@ impl Archive {
 
     fn write_part(&self, scope: &Scope, name: Name, bytes: &[u8]) -> io::Result<()> {
         let path = self.path(scope, name);
-        let draft = path.with_extension("new");
-        let written = File::create(&draft).and_then(|mut file| {
-            file.write_all(bytes)?;
-            file.sync_data()?;
-            fs::rename(&draft, &path)
-        });
-        written.inspect_err(|_| drop(fs::remove_file(&draft)))?;
+        atomic_file::replace(&path, &path.with_extension("new"), bytes, Durability::OldOrNew)?;
         let entry = Entry { bytes: bytes.len() as u64, written_ms: wall_ms() };
         self.index().0.entry(scope.clone()).or_default().insert(name, entry);
         Ok(())

@@ -20,6 +20,7 @@ use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::access::Role;
 use rialto_protocol::model::health::HealthCheck;
 use rialto_protocol::model::{Container, Health, TaskSpec};
+use rialto_storage::atomic_file::{self, Durability};
 use rialto_storage::state_file::{self, Integrity};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -497,9 +498,8 @@ impl TaskDir {
 
     /// Writes a JSON file atomically.
     fn write<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
-        let temporary = self.0.join(format!("{name}.new"));
-        fs::write(&temporary, state_file::with_checksum(serde_json::to_vec(value)?))?;
-        fs::rename(&temporary, self.0.join(name))
+        let bytes = state_file::with_checksum(serde_json::to_vec(value)?);
+        atomic_file::replace(&self.0.join(name), &self.0.join(format!("{name}.new")), &bytes, Durability::Unsynced)
     }
 }
 

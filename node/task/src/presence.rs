@@ -9,7 +9,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,6 +19,7 @@ use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::Volume;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::volume_scan::VolumeScan;
+use rialto_storage::atomic_file::{self, Durability, sync_parent};
 use rialto_storage::state_file;
 
 use crate::block;
@@ -70,16 +71,7 @@ fn identity(dir: &Path) -> io::Result<String> {
 /// Writes a file atomically and durably.
 fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension(format!("new-{}", std::process::id()));
-    let written = File::create(&temporary).and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
-    if let Err(error) = written.and_then(|()| fs::rename(&temporary, path)) {
-        let _ = fs::remove_file(&temporary);
-        return Err(error);
-    }
-    sync_parent(path)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(path.parent().ok_or(io::ErrorKind::InvalidInput)?)?.sync_all()
+    atomic_file::replace(path, &temporary, bytes, Durability::Durable)
 }
 
 /// The volume IDs among the names in a directory.

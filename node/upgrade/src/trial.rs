@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rialto_operations::upgrade::{Health, Reading};
+use rialto_storage::atomic_file::{self, Durability};
 use rialto_storage::state_file;
 use serde::{Deserialize, Serialize};
 
@@ -65,9 +66,8 @@ impl Trial {
 }
 
 pub fn put_reading(dir: &Path, reading: &Reading) -> io::Result<()> {
-    let temporary = dir.join("reading.new");
-    fs::write(&temporary, serde_json::to_vec(reading)?)?;
-    fs::rename(temporary, dir.join(READING))
+    let bytes = serde_json::to_vec(reading)?;
+    atomic_file::replace(&dir.join(READING), &dir.join("reading.new"), &bytes, Durability::Unsynced)
 }
 
 /// Returns the latest reading, once.

@@ -10,11 +10,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use redb::backends::FileBackend;
+use rialto_storage::atomic_file::sync_parent;
 use rialto_storage::database::{Database, OpenError};
 use rialto_storage::write_ahead_log::{self, WriteAheadLog};
 
 use super::batch::Batch;
-use super::{MODE, OpenFailure, StoreError, sync_directory, tables};
+use super::{MODE, OpenFailure, StoreError, tables};
 
 /// The size of the log's file. It bounds the memory of the logged writes and the duration of a checkpoint.
 const FILE_BYTES: u64 = 2 << 20;
@@ -96,7 +97,7 @@ impl Log {
 fn create(path: &Path) -> Result<WriteAheadLog, redb::Error> {
     let file = File::options().read(true).write(true).create(true).truncate(true).mode(MODE).open(path)?;
     let log = WriteAheadLog::create(Box::new(FileBackend::new(file)?), FILE_BYTES)?;
-    sync_directory(path)?;
+    sync_parent(path)?;
     Ok(log)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! libcontainer would compile the profile again in every container. It still does so for custom profiles.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 
@@ -10,6 +10,7 @@ use libcontainer::oci_spec::runtime::{Arch, LinuxSeccomp, LinuxSeccompAction, Li
 use libseccomp::{ScmpAction, ScmpArch, ScmpArgCompare, ScmpCompareOp, ScmpFilterContext, ScmpSyscall, ScmpVersion};
 use nix::libc::sock_filter;
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use rialto_storage::atomic_file::{self, Durability};
 use rialto_storage::state_file;
 
 use super::unknown_calls::Filter;
@@ -41,9 +42,7 @@ pub fn filters(profile: &LinuxSeccomp, cache: &Path) -> io::Result<Filters> {
     let content = [&(program.len() as u64).to_ne_bytes()[..], &program, &unknown_calls].concat();
     // Other shims may write the same file at the same time. If the disk is full, the next shim compiles again.
     let draft = path.with_extension(std::process::id().to_string());
-    if fs::write(&draft, state_file::with_checksum(content)).and_then(|()| fs::rename(&draft, &path)).is_err() {
-        let _ = fs::remove_file(&draft);
-    }
+    let _ = atomic_file::replace(&path, &draft, &state_file::with_checksum(content), Durability::Unsynced);
     Ok(Filters { profile: decode(&program), unknown_calls: decode(&unknown_calls) })
 }
 
@@ -128,6 +127,7 @@ fn decode(program: &[u8]) -> Filter {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::MetadataExt;
     use std::process::Command;
 
