@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use clap::Parser;
+use clap::{ArgAction, Command, Parser};
 use rialto_node_network::Overlay;
 use rialto_node_task::devices::DeviceClass;
 use serde::Deserialize;
@@ -146,45 +146,6 @@ pub struct Layer {
     pub config: Option<PathBuf>,
 }
 
-/// A variable's name without `RIALTO_`, its flag, and whether it is a list.
-pub(super) type Variable = (&'static str, &'static str, bool);
-
-const VARIABLES: &[Variable] = &[
-    ("DATA", "data", false),
-    ("NAME", "name", false),
-    ("LISTEN", "listen", false),
-    ("ADVERTISE", "advertise", true),
-    ("JOIN", "join", false),
-    ("BOOTSTRAP", "bootstrap", true),
-    ("RESTORE", "restore", false),
-    ("API", "api", false),
-    ("API_TLS", "api-tls", false),
-    ("API_TLS_CERT", "api-tls-cert", false),
-    ("API_TLS_KEY", "api-tls-key", false),
-    ("SOCKET", "socket", false),
-    ("DNS", "dns", false),
-    ("ETCD", "etcd", false),
-    ("TASK_RANGE", "task-range", false),
-    ("OVERFLOW_RANGE", "overflow-range", false),
-    ("OVERLAY", "overlay", false),
-    ("LABEL", "label", true),
-    ("GPU", "gpu", false),
-    ("CDI_DIR", "cdi-dir", true),
-    ("RESOURCE", "resource", true),
-    ("CPUS", "cpus", false),
-    ("MEMORY", "memory", false),
-    ("DISK", "disk", false),
-    ("EXECUTOR", "executor", false),
-    ("ALLOW", "allow", true),
-    ("USERNS_REMAP", "userns-remap", false),
-    ("KEEP_IMAGES", "keep-images", false),
-    ("EVICT_IMAGES_BELOW", "evict-images-below", false),
-    ("MAX_IMAGE_SIZE", "max-image-size", false),
-    ("MINORITY_HOLD", "minority-hold", false),
-    ("LOG_FORMAT", "log-format", false),
-    ("CONFIG", "config", false),
-];
-
 impl Layer {
     /// Reads the `RIALTO_*` variables, each with its flag's parser. An empty variable counts as unset.
     pub fn of_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<Layer, ConfigError> {
@@ -241,10 +202,6 @@ impl Layer {
 
 /// The settings from one source that [`Layer`] has no fields for.
 pub(super) trait Addition: clap::Args + Default + DeserializeOwned {
-    const VARIABLES: &[Variable];
-    /// The top-level keys in the configuration file.
-    const KEYS: &[&str];
-
     /// Merges two layers. Settings in `self` override those in `lower`.
     fn or(self, lower: Self) -> Self;
 }
@@ -261,10 +218,12 @@ pub(super) struct Layers<A: Addition> {
 impl<A: Addition> Layers<A> {
     pub fn of_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, ConfigError> {
         let mut all = Self::default();
-        for (name, flag, is_list) in VARIABLES.iter().chain(A::VARIABLES) {
-            let name = format!("RIALTO_{name}");
+        for argument in flags_of::<Self>().get_arguments() {
+            let Some(flag) = argument.get_long().filter(|flag| *flag != "stop-tasks") else { continue };
+            let name = format!("RIALTO_{}", flag.to_ascii_uppercase().replace('-', "_"));
             let Some(value) = variable(&name).filter(|value| !value.is_empty()) else { continue };
-            let parts = if *is_list { value.split(',').collect() } else { vec![value.as_str()] };
+            let is_list = matches!(argument.get_action(), ArgAction::Append);
+            let parts = if is_list { value.split(',').collect() } else { vec![value.as_str()] };
             let mut args = vec!["rialtod".to_owned()];
             args.extend(parts.iter().map(|part| format!("--{flag}={}", part.trim())));
             let one = Flags::try_parse_from(args)
@@ -291,7 +250,9 @@ impl<A: Addition> Layers<A> {
     /// Gives each layer its own keys. `serde(flatten)` would accept unknown keys and lose the lines of errors.
     fn of_toml(text: &str) -> Result<Self, toml::de::Error> {
         let mut released = DeTable::parse(text)?;
-        let added = A::KEYS.iter().filter_map(|key| released.get_mut().remove_entry(*key)).collect();
+        let flags = flags_of::<A>();
+        let added =
+            flags.get_arguments().filter_map(|flag| released.get_mut().remove_entry(flag.get_long()?)).collect();
         let added = A::deserialize(Deserializer::from(Spanned::<DeTable<'_>>::new(released.span(), added)))?;
         Ok(Self { released: Layer::deserialize(Deserializer::from(released))?, added })
     }
@@ -299,6 +260,11 @@ impl<A: Addition> Layers<A> {
     pub fn or(self, lower: Self) -> Self {
         Self { released: self.released.or(lower.released), added: self.added.or(lower.added) }
     }
+}
+
+/// Returns a command that has only the flags of `A`.
+fn flags_of<A: clap::Args>() -> Command {
+    A::augment_args(Command::new("rialtod"))
 }
 
 /// Parses `RIALTO_STOP_TASKS`. Its flag takes no value, so there is no parser to reuse.

@@ -1,6 +1,6 @@
 //! All settings of a peer. [`Config`] and [`Layer`] are released and cannot gain fields, so new settings go here.
 //!
-//! A new setting needs a field in `Added`, a row in its `VARIABLES` and `KEYS`, and a field in [`Settings`].
+//! A new setting needs a field in `Added` and in [`Settings`]. Its flag gives the names of its variable and its key.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use rialto_protocol::model::place::PlaceSettings;
 use serde::Deserialize;
 
 use super::acme_dns::AcmeDns;
-use super::layer::{Addition, Layers, Variable};
+use super::layer::{Addition, Layers};
 use super::place::PlaceFlags;
 use super::{Address, Config, ConfigError, Environment, Flags, Size, TimeLimit, default_config};
 
@@ -133,39 +133,6 @@ pub(super) struct Added {
 }
 
 impl Addition for Added {
-    const VARIABLES: &[Variable] = &[
-        ("VOLUME_PORT", "volume-port", false),
-        ("HTTP", "http", false),
-        ("HTTPS", "https", false),
-        ("ADDRESS_COMMAND", "address-command", false),
-        ("UPGRADE_KEYS", "upgrade-keys", false),
-        ("KEEP_LOGS", "keep-logs", false),
-        ("LOG_BUDGET", "log-budget", false),
-        ("ACME_DNS_COMMAND", "acme-dns-command", false),
-        ("ACME_DNS_SERVER", "acme-dns-server", false),
-        ("ACME_DNS_KEY", "acme-dns-key", false),
-        ("ACME_DNS_CHECK", "acme-dns-check", false),
-        ("SITE", "site", false),
-        ("ENCRYPT", "encrypt", false),
-        ("RELAY", "relay", false),
-    ];
-    const KEYS: &[&str] = &[
-        "volume-port",
-        "http",
-        "https",
-        "address-command",
-        "upgrade-keys",
-        "keep-logs",
-        "log-budget",
-        "acme-dns-command",
-        "acme-dns-server",
-        "acme-dns-key",
-        "acme-dns-check",
-        "site",
-        "encrypt",
-        "relay",
-    ];
-
     fn or(self, lower: Self) -> Self {
         Self {
             volume_port: self.volume_port.or(lower.volume_port),
@@ -205,9 +172,6 @@ mod tests {
     }
 
     impl Addition for Example {
-        const VARIABLES: &[Variable] = &[("RELAY_COUNT", "relay-count", false)];
-        const KEYS: &[&str] = &["relay-count"];
-
         fn or(self, lower: Self) -> Self {
             Self { relay_count: self.relay_count.or(lower.relay_count) }
         }
