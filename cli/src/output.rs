@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use rialto_protocol::api::listed;
 use serde::Serialize;
 
 use crate::args::Format;
@@ -57,6 +58,13 @@ impl Output {
 pub fn report(text: impl AsRef<str>) {
     end_silence();
     let _ = writeln!(io::stderr().lock(), "{}", printable(&crate::namespace::in_suggestions(text.as_ref())));
+}
+
+/// Warns of the machines that are missing from a response, if there are any.
+pub fn report_unanswered(machines: &[String]) {
+    if !machines.is_empty() {
+        report(format!("warning: no answer from {}", one_line(&listed(machines.iter().cloned()))));
+    }
 }
 
 /// Records that the user has seen a sign of progress.

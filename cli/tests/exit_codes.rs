@@ -36,6 +36,22 @@ fn api_errors_map_to_exit_codes() {
 }
 
 #[test]
+fn a_machine_that_is_down_is_a_warning() {
+    let (_dir, peer) = peer(|request, response| match request.path.as_str() {
+        "/v1/stats" => {
+            response.json(json!({ "stats": [rialto_protocol::api::StatsRow::default()], "unanswered": ["m2"] }))
+        }
+        "/v1/blobs/gc" => response.json(json!({ "machines": [], "unanswered": ["m2"] })),
+        _ => response.refuse(404, "not_found", "?"),
+    });
+    for line in ["stats --no-stream -o json", "image gc -o json"] {
+        let (code, out, err) = invoke(&peer, line);
+        assert_eq!((code, err.as_str()), (0, "warning: no answer from m2\n"), "{line}");
+        assert!(out.starts_with('['), "{out}");
+    }
+}
+
+#[test]
 fn json_lists_are_bare_arrays() {
     let (_dir, peer) = peer(|request, response| match request.path.as_str() {
         "/v1/tasks" => response.json(json!({ "tasks": [row("running", json!({}))], "remarks": ["holding back 4"] })),

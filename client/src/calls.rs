@@ -17,7 +17,9 @@ mod volumes;
 
 pub use frameworks::EventRange;
 pub use images::Naming;
+use rialto_operations::gathered::Gathered;
 pub(crate) use rialto_primitives::percent_encode as escaped;
+use rialto_protocol::api::Envelope;
 pub use tasks::{Part, Wait};
 
 /// Builds a path with a query string.
@@ -34,6 +36,11 @@ impl Query {
             self.0 += &format!("{mark}{key}={}", escaped(value));
         }
     }
+}
+
+/// Drops the names of the missing machines, for the methods whose released types lack them.
+fn only_found<T>(answer: Envelope<Gathered<T>>) -> Envelope<T> {
+    Envelope { as_of: answer.as_of, members_seen: answer.members_seen, data: answer.data.found }
 }
 
 #[cfg(test)]

@@ -77,5 +77,13 @@ fn a_service_grows_under_load_and_shrinks_without_it() {
     let killed = lab.index_of(&host).unwrap();
     lab.machine_mut(killed).kill_peer();
     let usage: ClusterUsage = lab.machine(1 - killed).json(&["usage"]).unwrap();
-    assert_eq!(usage.unanswered, [host]);
+    assert_eq!(usage.unanswered, [host.as_str()]);
+
+    // Once the machine counts as down, the commands succeed and still name it.
+    let warning = format!("warning: no answer from {host}");
+    for command in [["image", "gc"], ["stats", "--no-stream"]] {
+        crate::wait_for_output("the warning", lab.machine(1 - killed), &command, |output| {
+            output.code == 0 && output.stderr.contains(&warning)
+        });
+    }
 }

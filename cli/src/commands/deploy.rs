@@ -30,8 +30,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rialto_client::{Client, Error, Wait};
+use rialto_operations::gathered::Gathered;
 use rialto_protocol::api::plan::WordedPlan;
-use rialto_protocol::api::{ErrorCode, PullRow, TaskRow};
+use rialto_protocol::api::{ErrorCode, Pulls, TaskRow, listed};
 use rialto_protocol::model::AppSpec;
 use tokio::time::{Instant, sleep};
 
@@ -212,10 +213,13 @@ pub async fn wait_until_ready(
                 return Ok(());
             }
             Err(error) if error.code() == Some(ErrorCode::TimedOut) => {
-                let tasks = retry(async || client.tasks(Some(whole), false).await).await?.data;
+                let mut tasks = retry(async || client.tasks(Some(whole), false).await).await?.data;
                 let pulls = pulls(client, app, &progress, &tasks.tasks).await;
+                if !pulls.unanswered.is_empty() {
+                    tasks.remarks.push(format!("no answer from {} about image pulls", listed(pulls.unanswered)));
+                }
                 let is_early = begun.elapsed() < REPORTED_AFTER && left > POLL_INTERVAL;
-                progress.see(&news(&readiness, &tasks.tasks, is_early), &tasks.remarks, &pulls);
+                progress.see(&news(&readiness, &tasks.tasks, is_early), &tasks.remarks, &pulls.found.pulls);
                 verdict::check_jobs(&readiness, &tasks.tasks)?;
                 verdict::check_crashes(&readiness, &tasks.tasks)?;
                 if let RolloutState::StoppedEarlier(failure) = &rollout_state
@@ -263,10 +267,10 @@ async fn wait_running(client: &Client, name: Name<'_>, at_most: Duration) -> Res
 }
 
 /// Returns the image pulls that tasks are waiting for. After an error, the tasks are shown as starting.
-async fn pulls(client: &Client, app: &str, progress: &Progress, tasks: &[TaskRow]) -> Vec<PullRow> {
+async fn pulls(client: &Client, app: &str, progress: &Progress, tasks: &[TaskRow]) -> Gathered<Pulls> {
     let begins = |row: &TaskRow| matches!(row.state.as_str(), "accepted" | "starting");
     match progress.is_live() && tasks.iter().any(begins) {
-        true => client.pulls(app).await.map(|answer| answer.data.pulls).unwrap_or_default(),
-        false => Vec::new(),
+        true => client.pulls_gathered(app).await.map(|answer| answer.data).unwrap_or_default(),
+        false => Gathered::default(),
     }
 }

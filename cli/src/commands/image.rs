@@ -11,7 +11,7 @@ use rialto_protocol::model::health::HealthTest;
 use super::in_use::Removal;
 use crate::args::{Format, Image};
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, report};
+use crate::output::{Output, report, report_unanswered};
 use crate::{human, table};
 
 pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Failure> {
@@ -59,7 +59,11 @@ pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Fai
             freed(out, &all)?;
             failed.map_or(Ok(()), |error| Err(error.into()))
         }
-        Image::Gc { unused } => freed(out, &client.collect_images(unused).await?.data.machines),
+        Image::Gc { unused } => {
+            let collected = client.collect_images_gathered(unused).await?.data;
+            report_unanswered(&collected.unanswered);
+            freed(out, &collected.found.machines)
+        }
     }
 }
 

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rialto_client::Client;
+use rialto_operations::gathered::Gathered;
 use rialto_protocol::api::{Stats, StatsRow};
 use tokio::time::sleep;
 
 use super::watch;
 use crate::args::{self, Format};
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, one_line, report};
+use crate::output::{Output, one_line, report, report_unanswered};
 use crate::{human, table};
 
 const HEADER: [&str; 8] = ["TASK", "MACHINE", "CPU", "MEMORY", "LIMIT", "PIDS", "DISK R/W", "NET R/S"];
@@ -29,15 +30,16 @@ pub async fn stats(client: &Client, out: Output, stats: args::Stats) -> Result<(
         None => (service, None),
     };
     let sample = || async {
-        let mut read = client.stats(app, service).await?.data;
-        read.stats.retain(|row| slot.as_ref().is_none_or(|slot| row.slot == *slot));
+        let mut read = client.stats_gathered(app, service).await?.data;
+        read.found.stats.retain(|row| slot.as_ref().is_none_or(|slot| row.slot == *slot));
         Ok::<_, Failure>(read)
     };
-    let mut before = sample().await?;
+    let Gathered { found: mut before, unanswered, .. } = sample().await?;
     if let (true, Some(app)) = (before.stats.is_empty(), app) {
         super::framework::check_name(client, crate::name::Name::of(app)).await?;
     }
     if stats.no_stream && before.stats.is_empty() {
+        report_unanswered(&unanswered);
         before.remarks.iter().for_each(|remark| report(one_line(remark)));
         report("no running tasks");
         return out.data(&before.stats, String::new);
@@ -45,10 +47,11 @@ pub async fn stats(client: &Client, out: Output, stats: args::Stats) -> Result<(
     let mut wait = FIRST_AFTER;
     loop {
         sleep(wait).await;
-        let mut now = sample().await?;
+        let Gathered { found: mut now, unanswered, .. } = sample().await?;
         let earlier: BTreeMap<&str, &StatsRow> = before.stats.iter().map(|row| (row.claim.as_str(), row)).collect();
         now.stats.iter_mut().for_each(|row| rate(row, earlier.get(row.claim.as_str()).copied()));
         watch::clear(out, !stats.no_stream)?;
+        report_unanswered(&unanswered);
         now.remarks.iter().for_each(|remark| report(one_line(remark)));
         match out.format {
             Format::Json if stats.no_stream => out.json(&now.stats)?,

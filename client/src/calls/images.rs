@@ -8,11 +8,12 @@ use futures::{Stream, TryStreamExt};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::Method;
 use hyper::body::Frame;
+use rialto_operations::gathered::Gathered;
 use rialto_protocol::api::{
     Envelope, Freed, ImageDetail, ImageRow, Images, LoginBody, LoginRow, Logins, PullLine, Pulls, SecretSet,
 };
 
-use super::{Query, escaped};
+use super::{Query, escaped, only_found};
 use crate::transport::Call;
 use crate::{Client, Error, Lines};
 
@@ -64,6 +65,11 @@ impl Client {
 
     /// Returns the progress of the pulls that an app's tasks are waiting for (`GET /v1/pulls`).
     pub async fn pulls(&self, app: &str) -> Result<Envelope<Pulls>, Error> {
+        self.pulls_gathered(app).await.map(only_found)
+    }
+
+    /// Like [`Client::pulls`], and names the machines that did not answer.
+    pub async fn pulls_gathered(&self, app: &str) -> Result<Envelope<Gathered<Pulls>>, Error> {
         let mut query = Query::new("/v1/pulls");
         query.add("app", Some(app));
         self.call_json(Call::get(query.0)).await
@@ -80,6 +86,14 @@ impl Client {
     ///
     /// `unused_for` also deletes images that can be pulled again and that no task has used for that long.
     pub async fn collect_images(&self, unused_for: Option<Duration>) -> Result<Envelope<Freed>, Error> {
+        self.collect_images_gathered(unused_for).await.map(only_found)
+    }
+
+    /// Like [`Client::collect_images`], and names the machines that did not answer.
+    pub async fn collect_images_gathered(
+        &self,
+        unused_for: Option<Duration>,
+    ) -> Result<Envelope<Gathered<Freed>>, Error> {
         let mut query = Query::new("/v1/blobs/gc");
         query.add("unused_ms", unused_for.map(|time| time.as_millis().to_string()).as_deref());
         self.call_json(Call::bare(Method::POST, query.0).waiting(DELETING_MAX)).await

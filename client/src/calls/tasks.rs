@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use hyper::Method;
+use rialto_operations::gathered::Gathered;
 use rialto_protocol::api::{CountedTasks, Envelope, LogLine, Stats, TaskRow, Tasks};
 
-use super::{Query, escaped};
+use super::{Query, escaped, only_found};
 use crate::transport::Call;
 use crate::{Client, Error, Lines};
 
@@ -101,6 +102,15 @@ impl Client {
 
     /// Returns the resource usage of running tasks, optionally of one app or service (`GET /v1/stats`).
     pub async fn stats(&self, app: Option<&str>, service: Option<&str>) -> Result<Envelope<Stats>, Error> {
+        self.stats_gathered(app, service).await.map(only_found)
+    }
+
+    /// Like [`Client::stats`], and names the machines that did not answer.
+    pub async fn stats_gathered(
+        &self,
+        app: Option<&str>,
+        service: Option<&str>,
+    ) -> Result<Envelope<Gathered<Stats>>, Error> {
         let mut query = Query::new("/v1/stats");
         query.add("app", app);
         query.add("service", service);

@@ -5,7 +5,6 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Body;
 use axum::http::Request as HttpRequest;
-use futures::future::join_all;
 use rialto_protocol::api::{BlobList, Envelope, ErrorCode, FileCopies, VolumePlacement, VolumePlacementBody};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
@@ -17,6 +16,7 @@ use tokio::sync::watch;
 
 use super::Shared;
 use super::apps::validate::{check_app_name, check_spec};
+use super::http::ask_peers::{Machine, ask_peers};
 use super::http::error::Problem;
 use super::http::extract::{self, NoOptions, Options, Segment};
 use super::http::forward::{CallError, encode, succeeded};
@@ -76,16 +76,15 @@ pub async fn copies(
     let asked = name.clone();
     let found = api.read(move |view| {
         let (holders, wanted_on) = view.shipped_copies(&asked);
-        (holders, wanted_on.into_iter().map(|peer| (peer, view.name_of(&peer))).collect::<Vec<_>>())
+        (holders, wanted_on.into_iter().map(|peer| Machine::of(&view, peer)).collect::<Vec<_>>())
     });
     let (holders, wanted_on) = found.await?;
     let source = holders.iter().find(|peer| **peer == api.me).or(holders.first());
     let source = *source.ok_or_else(|| Problem::not_found(format!("content {name}")).at("name"))?;
-    let outcomes = join_all(wanted_on.iter().map(|(peer, _)| copy_to(&api, &name, source, *peer))).await;
-    for (outcome, (_, machine)) in outcomes.into_iter().zip(&wanted_on) {
-        result.failures.extend(outcome.err().map(|reason| format!("{machine}: {reason}")));
-    }
-    result.copies = (holders.len() + wanted_on.len() - result.failures.len()) as u32;
+    let within = api.handle.exchange_time(COPY_TIMEOUT);
+    let copied = ask_peers(wanted_on, within, |peer| copy_to(&api, &name, source, peer)).await;
+    result.failures.extend(copied.missing.iter().map(|(machine, why)| format!("{}: {why}", machine.name)));
+    result.copies = (holders.len() + copied.answers.len()) as u32;
     api.answer_with(result).await
 }
 

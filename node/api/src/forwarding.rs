@@ -1,7 +1,6 @@
 //! The routes of log receivers.
 
 use axum::Json;
-use futures::stream::{self, StreamExt};
 use rialto_node_base::identity::random;
 use rialto_node_workers::forwarding;
 use rialto_operations::forwarding::{LogReceiver, LogReceiverRow, LogReceiverSpec, LogReceivers};
@@ -13,13 +12,10 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::Shared;
+use crate::http::ask_peers::{members, read_peers};
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options, Segment, switch};
-use crate::http::forward;
 use crate::http::principal::Identity;
-
-/// Maximum number of machines queried concurrently.
-const CONCURRENT_QUERIES_MAX: usize = 32;
 
 type Answer<T> = Result<Json<Envelope<T>>, Problem>;
 
@@ -36,27 +32,10 @@ pub async fn list(api: Shared, identity: Identity, Options(options): Options<Lis
     if options.here || matches!(identity, Identity::Peer(_)) || list.receivers.is_empty() {
         return api.answer_with(list).await;
     }
-    let me = api.me;
-    let members = api.read(move |view| {
-        let (up, down) = view.members_by_state();
-        let others: Vec<_> =
-            up.into_iter().filter(|peer| *peer != me).map(|peer| (peer, view.name_of(&peer))).collect();
-        (others, down.iter().map(|peer| view.name_of(peer)).collect::<Vec<_>>())
-    });
-    let (others, down) = members.await?;
-    list.silent = down;
-    let asked = others.into_iter().map(|(peer, name)| {
-        let (peers, path) = (api.peers.clone(), "/v1/log-receivers?here=true".to_owned());
-        async move { forward::read::<Envelope<LogReceivers>>(&*peers, peer, path).await.map_err(|_| name) }
-    });
-    let answers: Vec<_> = stream::iter(asked).buffer_unordered(CONCURRENT_QUERIES_MAX).collect().await;
-    for answer in answers {
-        match answer {
-            Ok(theirs) => list.merge(theirs.data),
-            Err(name) => list.silent.push(name),
-        }
-    }
-    list.silent.sort();
+    let others = api.read(|view| members(&view, |row| !row.this)).await?;
+    let asked = read_peers::<LogReceivers>(&api, others, "/v1/log-receivers?here=true").await;
+    list.silent = asked.missing_names();
+    asked.answers.into_iter().for_each(|theirs| list.merge(theirs));
     api.answer_with(list).await
 }
 

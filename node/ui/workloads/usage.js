@@ -3,7 +3,7 @@
 import { api } from "../core/api.js";
 import { chart } from "../core/chart.js";
 import { h } from "../core/dom.js";
-import { byName, bytes, cores } from "../core/format.js";
+import { byName, bytes, cores, listed } from "../core/format.js";
 import { live } from "../core/live.js";
 import { empty, notice } from "../core/states.js";
 import { card } from "../core/widgets.js";
@@ -51,13 +51,13 @@ export function usageCharts({ app, service, task }, signal) {
 
   const load = async () => {
     /** @type {Api.Stats} */
-    const { stats, remarks } = await api.get("/v1/stats", { query: { app, service }, signal });
+    const { stats, remarks = [], unanswered = [] } = await api.get("/v1/stats", { query: { app, service }, signal });
     const rows = stats.filter((row) => !task || row.task === task).map((row) => reading(row, latest.get(row.claim)));
     latest = new Map(rows.map((row) => [row.claim, row]));
     const at = Date.now();
     if (at - (samples.at(-1)?.at ?? at) > GAP_MS) samples.push({ at: at - 1, rows: [] });
     samples = [...samples.filter((sample) => sample.at > at - KEPT_MS), { at, rows: perService(rows) }];
-    return remarks ?? [];
+    return unanswered.length ? [`No answer from ${listed(unanswered)}.`, ...remarks] : remarks;
   };
 
   /** @param {string} name @param {(row: Reading) => number | null | undefined} value @param {string} [only] @returns {Series} */

@@ -5,6 +5,7 @@
 //! | [`audit`] | The entries of the audit log |
 //! | [`forecast`] | The standing forecast |
 //! | [`forwarding`] | The receivers of logs |
+//! | [`gathered`] | Responses that name the machines that did not answer |
 //! | [`logs`] | The retention and search of logs |
 //! | [`notify`] | Targets, incidents and their messages |
 //! | [`outbound`] | The addresses that a peer may connect to on behalf of a namespace |
@@ -14,6 +15,7 @@
 
 pub mod audit;
 pub mod forecast;
+pub mod gathered;
 pub mod notify;
 pub mod outbound;
 pub mod sign_in;

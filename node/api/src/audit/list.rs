@@ -1,30 +1,27 @@
 //! `GET /v1/audit`, which merges the entries of all machines, and the retention.
 
 use std::io;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
 use axum::http::Request;
-use futures::stream::{self, StreamExt};
 use rialto_node_audit::Search;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_operations::audit::{AuditLog, AuditQuery, AuditRetention, Scope, Selection};
 use rialto_protocol::api::Envelope;
-use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::setting::{CLUSTER, SettingChange};
-use tokio::time::timeout;
 
 use crate::Shared;
+use crate::http::ask_peers::{ask_peers, members};
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options};
 use crate::http::forward::{CallError, encode, parse, succeeded};
 
-/// The maximum number of machines that are asked at once.
-const QUERIES_MAX: usize = 32;
-/// The time that another machine has for its search.
+/// The time that the other machines have for their searches.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 type Answer<T> = Result<Json<Envelope<T>>, Problem>;
@@ -33,31 +30,21 @@ pub async fn all(api: Shared, Options(mut query): Options<AuditQuery>) -> Answer
     query.all |= !api.caller.names_namespace;
     let pairs: Vec<String> = query.pairs().iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
     let path = format!("/v1/audit/here?{}", pairs.join("&"));
-    let (mut selection, mut log) = search(&api, query).await?;
-    let (up, mut silent) = api.read(|view| view.members_by_state()).await?;
-    let others: Vec<_> =
-        up.into_iter().filter(|peer| *peer != api.me).map(|peer| ask(api.clone(), peer, path.clone())).collect();
-    let mut answers = stream::iter(others).buffer_unordered(QUERIES_MAX);
-    while let Some((peer, answer)) = answers.next().await {
-        match answer {
-            Some(theirs) => theirs.entries.iter().for_each(|entry| selection.offer(entry)),
-            None => silent.push(peer),
-        }
-    }
-    log.entries = selection.into_entries();
-    log.unanswered = api.read(move |view| silent.iter().map(|peer| view.name_of(peer)).collect()).await?;
-    log.unanswered.sort();
-    api.answer_with(log).await
-}
-
-async fn ask(api: Shared, peer: PeerId, path: String) -> (PeerId, Option<AuditLog>) {
-    let answer = async {
-        let request = Request::get(path).body(Body::empty()).map_err(io::Error::other)?;
+    let (selection, mut log) = search(&api, query).await?;
+    let others = api.read(|view| members(&view, |row| !row.this)).await?;
+    // An answer can be large, so it is merged on arrival.
+    let selection = Mutex::new(selection);
+    let ask = async |peer| {
+        let request = Request::get(&path).body(Body::empty()).map_err(io::Error::other)?;
         let response = succeeded(api.peers.call_within(SEARCH_TIMEOUT, peer, request).await?).await?;
-        parse::<AuditLog>(response).await
+        let theirs: AuditLog = parse(response).await?;
+        let mut selection = selection.lock().unwrap_or_else(PoisonError::into_inner);
+        theirs.entries.iter().for_each(|entry| selection.offer(entry));
+        Ok::<_, CallError>(())
     };
-    let answer = timeout(SEARCH_TIMEOUT, answer).await.unwrap_or(Err(CallError::TimedOut));
-    (peer, answer.inspect_err(|error| tracing::debug!(%error, %peer, "cannot read the audit log")).ok())
+    log.unanswered = ask_peers(others, api.handle.exchange_time(SEARCH_TIMEOUT), ask).await.missing_names();
+    log.entries = selection.into_inner().unwrap_or_else(PoisonError::into_inner).into_entries();
+    api.answer_with(log).await
 }
 
 pub async fn here(api: Shared, Options(mut query): Options<AuditQuery>) -> Answer<AuditLog> {

@@ -10,7 +10,6 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::{Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use futures::future::join_all;
 use rialto_locks::store::StoreBackup;
 use rialto_locks_service::Group;
 use rialto_node_base::background::spawn_blocking;
@@ -29,6 +28,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backup::{Backup, BackupError, Key, Origin, PlainSecret};
+use crate::http::ask_peers::{LISTING_TIMEOUT, Machine, ask_peers};
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options, switch};
 use crate::http::forward::{self, CallError};
@@ -130,14 +130,23 @@ pub async fn locks(api: Shared, Options(options): Options<LocksOptions>) -> Resu
 
 /// Waits until this peer holds the records that other members hold now. Returns a warning if that is not certain.
 async fn catch_up(api: &Api, allow_stale: bool) -> Result<Option<String>, Problem> {
-    let members = view(api, |view| view.other_members()).await?;
-    let live = members.iter().filter(|(_, is_down)| !is_down).take(COMPARED_MAX);
-    let read = |(peer, _): &(PeerId, bool)| forward::read(&*api.peers, *peer, "/v1/backup/position".into());
-    let responses: Vec<Result<Vec<(String, u64)>, CallError>> = join_all(live.map(read)).await;
-    // An older peer has no such route, but it is reachable, so its records arrive.
-    let failed = responses.iter().filter(|response| !matches!(response, Ok(_) | Err(CallError::Refused(_)))).count();
-    let unreachable = failed + members.iter().filter(|(_, is_down)| *is_down).count();
-    let entries = responses.into_iter().flatten().flatten();
+    let members = view(api, |view| {
+        let members = view.other_members().into_iter();
+        members.map(|(peer, is_down)| Machine { is_down, ..Machine::of(&view, peer) }).collect::<Vec<_>>()
+    });
+    let (down, mut live): (Vec<_>, Vec<_>) = members.await?.into_iter().partition(|machine| machine.is_down);
+    let total = down.len() + live.len();
+    live.truncate(COMPARED_MAX);
+    let read = |peer| async move {
+        match forward::read::<Vec<(String, u64)>>(&*api.peers, peer, "/v1/backup/position".into()).await {
+            // An older peer has no such route, but it is reachable, so its records arrive.
+            Err(CallError::Refused(_)) => Ok(Vec::new()),
+            other => other,
+        }
+    };
+    let asked = ask_peers(live, api.handle.exchange_time(LISTING_TIMEOUT), read).await;
+    let unreachable = down.len() + asked.missing.len();
+    let entries = asked.answers.into_iter().flatten();
     let position: Vec<(PeerId, u64)> =
         entries.filter_map(|(owner, seq)| Some((PeerId::from_hex(&owner)?, seq))).collect();
     let reached = retry(|| async {
@@ -149,7 +158,6 @@ async fn catch_up(api: &Api, allow_stale: bool) -> Result<Option<String>, Proble
     });
     match reached.await {
         Ok(()) => Ok((unreachable > 0).then(|| {
-            let total = members.len();
             format!(
                 "{unreachable} of {total} other machines cannot be reached; changes that only they hold are missing"
             )

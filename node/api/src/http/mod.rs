@@ -7,8 +7,9 @@
 //! - `extract` reads requests.
 //! - `error`, `stamp` and `ndjson` build responses.
 //! - `connection` bounds the connections of each namespace.
-//! - `forward` sends requests to other peers.
+//! - `forward` sends requests to other peers, and `ask_peers` queries many of them.
 
+pub mod ask_peers;
 pub mod auth;
 pub mod authorize;
 pub mod caller;

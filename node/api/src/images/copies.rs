@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
-use rialto_protocol::api::{Envelope, ImageRow, Pulls};
-use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::api::{ImageRow, Pulls};
 use tokio::time::{Instant, sleep};
 
 use crate::Shared;
+use crate::http::ask_peers::{Machine, read_peers};
 use crate::http::error::Problem;
-use crate::http::forward::read;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The wait lasts this long, plus one second for each [`BYTES_PER_SECOND`]. It is extended by [`WAIT_MIN`] at a
@@ -31,14 +29,16 @@ pub async fn await_copies(api: &Shared, mut row: ImageRow) -> Result<ImageRow, P
             let is_done = own.wanted_on.is_empty() && builds.iter().all(|build| build.misnamed_on.is_empty());
             let mut machines: Vec<String> = own.holders.iter().map(|peer| view.name_of(peer)).collect();
             machines.sort();
-            Some((machines, is_done, own.wanted_on.to_vec()))
+            let wanted_on: Vec<_> = own.wanted_on.iter().map(|peer| Machine::of(&view, *peer)).collect();
+            Some((machines, is_done, wanted_on))
         });
         // The image may have been removed already.
         let Some((machines, is_done, wanted_on)) = state.await? else { return Ok(row) };
         row.machines = machines;
         if !is_done && (until..end).contains(&Instant::now()) {
-            let bytes = join_all(wanted_on.into_iter().map(|peer| received_by(api, peer, &row.name))).await;
-            if std::mem::replace(&mut received, bytes.into_iter().fold(0, u64::saturating_add)) != received {
+            let answers = read_peers::<Pulls>(api, wanted_on, "/v1/pulls").await.answers;
+            let pulls = answers.iter().filter_map(|theirs| theirs.pulls.iter().find(|pull| pull.image == row.name));
+            if std::mem::replace(&mut received, pulls.map(|pull| pull.bytes).fold(0, u64::saturating_add)) != received {
                 until = end.min(Instant::now() + WAIT_MIN);
             }
         }
@@ -47,11 +47,4 @@ pub async fn await_copies(api: &Shared, mut row: ImageRow) -> Result<ImageRow, P
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// The bytes of an image that a machine has received in its current pull.
-async fn received_by(api: &Shared, peer: PeerId, image: &str) -> u64 {
-    let answer = read::<Envelope<Pulls>>(&*api.peers, peer, "/v1/pulls".into()).await;
-    let pulls = answer.map(|answer| answer.data.pulls).unwrap_or_default();
-    pulls.iter().find(|pull| pull.image == image).map_or(0, |pull| pull.bytes)
 }

@@ -6,9 +6,10 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::{Method, Request as HttpRequest};
 use axum::response::Response;
-use futures::stream::{self, StreamExt};
+use futures::TryFutureExt;
 use rialto_node_base::background;
 use rialto_node_base::pool::Permit;
+use rialto_operations::gathered::Gathered;
 use rialto_protocol::api::{Envelope, ErrorCode, Freed, FreedRow, LayerRow, PullLine};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
@@ -22,25 +23,17 @@ use tokio::time::MissedTickBehavior;
 
 use super::{Reclaimed, announce_image, check_new_name, check_room};
 use crate::Shared;
+use crate::http::ask_peers::{Machine, ask_peers, members};
 use crate::http::error::Problem;
 use crate::http::extract::{NoOptions, Options, Segment, switch};
-use crate::http::forward::encode;
+use crate::http::forward::{encode, error_response, parse};
 use crate::http::ndjson::{Lines, stream_of};
 use crate::http::principal::Identity;
 
 /// Interval between progress lines for a layer.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of machines that delete concurrently, and the timeout for each.
-const DELETING_MAX: usize = 32;
+/// The time that the machines have to delete.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Maximum size of another machine's response.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
-
-/// A machine of the cluster.
-pub struct Machine {
-    pub peer: PeerId,
-    name: String,
-}
 
 /// `POST /v1/images/{name}/pull`: pulls an image to this machine and streams the progress.
 pub async fn pull(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> Result<Response, Problem> {
@@ -129,7 +122,7 @@ pub async fn remove(
     identity: Identity,
     Segment(name): Segment,
     Options(RemoveOptions { here, force }): Options<RemoveOptions>,
-) -> Result<Json<Envelope<Freed>>, Problem> {
+) -> Result<Json<Envelope<Gathered<Freed>>>, Problem> {
     check_new_name(&name)?;
     // A peer forwards only a removal that it has checked.
     if !force && !matches!(identity, Identity::Peer(_)) {
@@ -145,7 +138,7 @@ pub async fn remove(
     }
     if here {
         let row = announce_removed(&api, remove_here(&api, name).await?).await?;
-        return api.answer_with(Freed { machines: vec![row] }).await;
+        return api.answer_with(Gathered::new(Freed { machines: vec![row] }, Vec::new())).await;
     }
     // Only users may fan out. A peer must contact each machine itself.
     identity.require_client()?;
@@ -158,12 +151,16 @@ pub async fn remove(
     if names.is_empty() {
         return Err(Problem::not_found(format!("image {name}")).at("image"));
     }
-    let mut machines = Vec::new();
+    let mut all = Gathered::new(Freed { machines: Vec::new() }, Vec::new());
     for (name, holders) in names {
         let path = format!("/v1/images/{}?here=true", encode(&name));
-        machines.extend(everywhere(&api, holders, Method::DELETE, &path, || remove_here(&api, name.clone())).await);
+        let freed = everywhere(&api, holders, Method::DELETE, &path, || remove_here(&api, name.clone())).await;
+        all.found.machines.extend(freed.found.machines);
+        all.unanswered.extend(freed.unanswered);
     }
-    api.answer_with(Freed { machines }).await
+    all.unanswered.sort();
+    all.unanswered.dedup();
+    api.answer_with(all).await
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -181,23 +178,19 @@ pub async fn collect(
     api: Shared,
     identity: Identity,
     Options(CollectOptions { here, unused_ms }): Options<CollectOptions>,
-) -> Result<Json<Envelope<Freed>>, Problem> {
+) -> Result<Json<Envelope<Gathered<Freed>>>, Problem> {
     let unused_for = unused_ms.map(Duration::from_millis);
     if here {
         let row = announce_removed(&api, api.images.collect(unused_for).await?).await?;
-        return api.answer_with(Freed { machines: vec![row] }).await;
+        return api.answer_with(Gathered::new(Freed { machines: vec![row] }, Vec::new())).await;
     }
     // Only users may fan out. A peer must contact each machine itself.
     identity.require_client()?;
-    let all = api.read(|view| {
-        let keeping = view.machines().into_iter().filter(|row| !matches!(row.state.as_str(), "down" | "left"));
-        keeping.filter_map(|row| Some(machine(&view, PeerId::from_hex(&row.id)?))).collect::<Vec<_>>()
-    });
-    let all = all.await?;
+    let all = api.read(|view| members(&view, |_| true)).await?;
     let unused = unused_ms.map(|ms| format!("&unused_ms={ms}")).unwrap_or_default();
     let path = format!("/v1/blobs/gc?here=true{unused}");
-    let machines = everywhere(&api, all, Method::POST, &path, || api.images.collect(unused_for)).await;
-    api.answer_with(Freed { machines }).await
+    let freed = everywhere(&api, all, Method::POST, &path, || api.images.collect(unused_for)).await;
+    api.answer_with(freed).await
 }
 
 /// Runs an operation on the given machines: `own` locally, and the HTTP request on the others.
@@ -207,30 +200,27 @@ async fn everywhere<'a, F>(
     method: Method,
     path: &str,
     own: impl Fn() -> F,
-) -> Vec<FreedRow>
+) -> Gathered<Freed>
 where
     F: Future<Output = Result<Reclaimed, crate::ImageError>> + 'a,
 {
-    let asked = machines.into_iter().map(|Machine { peer, name }| {
-        let (own, method) = (&own, method.clone());
-        async move {
-            let row = if peer == api.me {
-                match own().await {
-                    Ok(freed) => announce_removed(api, freed).await,
-                    Err(error) => Err(error.into()),
-                }
-            } else {
-                call_peer(api, peer, method, path).await
-            };
-            row.unwrap_or_else(|problem| FreedRow {
-                machine: name,
-                images: Vec::new(),
-                bytes: 0,
-                error: Some(problem.into_body().message),
-            })
+    let ask = async |peer| {
+        if peer == api.me {
+            announce_removed(api, own().await?).await
+        } else {
+            call_peer(api, peer, method.clone(), path).await
         }
-    });
-    stream::iter(asked).buffered(DELETING_MAX).collect().await
+    };
+    let within = api.handle.exchange_time(DELETE_TIMEOUT);
+    let asked = ask_peers(machines, within, |peer| ask(peer).map_err(|problem| problem.into_body().message)).await;
+    let unanswered = asked.missing_names();
+    let mut rows = asked.answers;
+    // A row with an error makes the CLI fail, so a machine that is known to be down gets none.
+    for (machine, why) in asked.missing.into_iter().filter(|(machine, _)| !machine.is_down) {
+        rows.push(FreedRow { machine: machine.name, images: Vec::new(), bytes: 0, error: Some(why) });
+    }
+    rows.sort_by(|one, other| one.machine.cmp(&other.machine));
+    Gathered::new(Freed { machines: rows }, unanswered)
 }
 
 async fn call_peer(api: &Shared, peer: PeerId, method: Method, path: &str) -> Result<FreedRow, Problem> {
@@ -240,12 +230,10 @@ async fn call_peer(api: &Shared, peer: PeerId, method: Method, path: &str) -> Re
     let response = api.peers.call_within(DELETE_TIMEOUT, peer, request).await;
     let response = response.map_err(|error| failed(error.to_string()))?;
     if !response.status().is_success() {
-        return Err(crate::http::forward::error_response(response).await);
+        return Err(error_response(response).await);
     }
-    let bytes = axum::body::to_bytes(response.into_body(), ANSWER_BYTES_MAX).await;
-    let bytes = bytes.map_err(|error| failed(error.to_string()))?;
-    let answer: Envelope<Freed> = serde_json::from_slice(&bytes).map_err(|error| failed(error.to_string()))?;
-    answer.data.machines.into_iter().next().ok_or_else(|| failed("the response does not list the freed images".into()))
+    let answer: Freed = parse(response).await.map_err(|error| failed(error.to_string()))?;
+    answer.machines.into_iter().next().ok_or_else(|| failed("the response does not list the freed images".into()))
 }
 
 /// Removes an image from this machine, and returns its stored name.
@@ -274,11 +262,7 @@ pub fn holders_of(view: &View<'_>, image: &str) -> Vec<Machine> {
 }
 
 fn sorted(view: &View<'_>, peers: Vec<PeerId>) -> Vec<Machine> {
-    let mut machines: Vec<Machine> = peers.into_iter().map(|peer| machine(view, peer)).collect();
+    let mut machines: Vec<Machine> = peers.into_iter().map(|peer| Machine::of(view, peer)).collect();
     machines.sort_by(|one, other| one.name.cmp(&other.name));
     machines
-}
-
-fn machine(view: &View<'_>, peer: PeerId) -> Machine {
-    Machine { peer, name: view.name_of(&peer) }
 }

@@ -3,20 +3,15 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use futures::stream::{self, StreamExt};
 use rialto_node_workers::traffic::RecentRequests;
 use rialto_protocol::api::{Envelope, RouteList};
-use rialto_protocol::base::ids::PeerId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Shared;
+use crate::http::ask_peers::{members, read_peers};
 use crate::http::error::Problem;
 use crate::http::extract::{NoOptions, Options, switch};
-use crate::http::forward;
-
-/// The maximum number of machines that are queried at once.
-const QUERIES_MAX: usize = 32;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -60,26 +55,13 @@ async fn own(api: &Shared) -> MachineTraffic {
     MachineTraffic { routes }
 }
 
-/// Adds the traffic of the other machines that are up. Returns a remark for each one that fails to answer.
+/// Adds the traffic of the other machines. Returns a remark for each one that is down or fails to answer.
 async fn add_others(api: &Shared, sum: &mut MachineTraffic) -> Result<Vec<String>, Problem> {
-    let me = api.me.hex();
-    let machines = api.read(move |view| {
-        let others = view.machines().into_iter().filter(|row| !["down", "left"].contains(&&*row.state) && row.id != me);
-        others.filter_map(|row| Some((PeerId::from_hex(&row.id)?, row.name))).collect::<Vec<_>>()
-    });
-    let queries = machines.await?.into_iter().map(|(peer, name)| async move {
-        let answer = forward::read::<Envelope<MachineTraffic>>(&*api.peers, peer, "/v1/routes/traffic".into()).await;
-        answer.map_err(|why| format!("the requests at {name} are not counted: {why}"))
-    });
-    let (mut answers, mut remarks) = (stream::iter(queries).buffer_unordered(QUERIES_MAX), Vec::new());
-    while let Some(answer) = answers.next().await {
-        match answer {
-            Ok(theirs) => {
-                theirs.data.routes.into_iter().for_each(|(id, more)| sum.routes.entry(id).or_default().add(&more))
-            }
-            Err(remark) => remarks.push(remark),
-        }
+    let others = api.read(|view| members(&view, |row| !row.this)).await?;
+    let asked = read_peers::<MachineTraffic>(api, others, "/v1/routes/traffic").await;
+    for (id, more) in asked.answers.into_iter().flat_map(|theirs| theirs.routes) {
+        sum.routes.entry(id).or_default().add(&more);
     }
-    remarks.sort();
-    Ok(remarks)
+    let missing = asked.missing.iter();
+    Ok(missing.map(|(machine, why)| format!("the requests at {} are not counted: {why}", machine.name)).collect())
 }

@@ -1,22 +1,20 @@
 //! `GET /v1/stats`: the resource usage of running tasks, collected from every machine.
 
 use axum::Json;
-use futures::stream::{self, StreamExt};
 use rialto_node_executor::Usage;
+use rialto_operations::gathered::Gathered;
 use rialto_protocol::api::{Envelope, Stats, StatsRow};
-use rialto_protocol::base::ids::{PeerId, TaskId};
+use rialto_protocol::base::ids::TaskId;
 use rialto_protocol::view::TaskFilter;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::Shared;
+use crate::http::ask_peers::{members, read_peers};
 use crate::http::error::Problem;
 use crate::http::extract::{Options, switch};
-use crate::http::forward::{encode, read as read_of};
+use crate::http::forward::encode;
 use crate::http::principal::Identity;
-
-/// Maximum number of machines queried concurrently.
-const CONCURRENT_QUERIES_MAX: usize = 32;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -34,23 +32,24 @@ pub async fn read(
     api: Shared,
     identity: Identity,
     Options(options): Options<ReadOptions>,
-) -> Result<Json<Envelope<Stats>>, Problem> {
+) -> Result<Json<Envelope<Gathered<Stats>>>, Problem> {
     let ReadOptions { app, service, here } = options;
     if service.is_some() && app.is_none() {
         return Err(Problem::invalid("`service` requires `app`").at("query"));
     }
     let filter = TaskFilter { app, service, slot: None, all: false };
     let mut stats = own(&api, filter.clone()).await?;
+    let mut unanswered = Vec::new();
     if !here {
         if let Identity::Peer(_) = identity {
             return Err(Problem::invalid("a peer may only request local statistics; add here=true").at("query"));
         }
-        others(&api, filter, &mut stats).await?;
+        unanswered = add_others(&api, filter, &mut stats).await?;
     }
     stats.stats.sort_by_cached_key(|row| {
         (row.app.clone(), row.service.clone(), row.slot.parse::<u64>().unwrap_or(u64::MAX), row.slot.clone())
     });
-    api.answer_with(stats).await
+    api.answer_with(Gathered::new(stats, unanswered)).await
 }
 
 async fn own(api: &Shared, filter: TaskFilter) -> Result<Stats, Problem> {
@@ -89,32 +88,19 @@ fn stats_row(task: &TaskId, usage: &Usage, machine: &str) -> StatsRow {
     }
 }
 
-async fn others(api: &Shared, filter: TaskFilter, stats: &mut Stats) -> Result<(), Problem> {
-    let me = api.me.hex();
-    let machines = api.read(move |view| {
-        let alive = view.machines().into_iter().filter(|row| !["down", "left", "no-executor"].contains(&&*row.state));
-        let others = alive.filter(|row| row.id != me);
-        others.filter_map(|row| Some((PeerId::from_hex(&row.id)?, row.name))).collect::<Vec<_>>()
-    });
-    let machines = machines.await?;
+/// Adds the tasks of the other machines. Returns the names of the missing machines.
+async fn add_others(api: &Shared, filter: TaskFilter, stats: &mut Stats) -> Result<Vec<String>, Problem> {
+    let others = api.read(|view| members(&view, |row| !row.this && row.state != "no-executor")).await?;
     let mut path = "/v1/stats?here=true".to_string();
     for (key, value) in [("app", &filter.app), ("service", &filter.service)] {
         path += &value.as_ref().map(|value| format!("&{key}={}", encode(value))).unwrap_or_default();
     }
-    let asked = machines.into_iter().map(|(peer, name)| {
-        let path = path.clone();
-        async move {
-            let answer = read_of::<Envelope<Stats>>(&*api.peers, peer, path).await;
-            answer.map(|answer| answer.data).map_err(|why| format!("cannot get statistics from {name}: {why}"))
-        }
-    });
-    let mut answers = stream::iter(asked).buffer_unordered(CONCURRENT_QUERIES_MAX);
-    while let Some(answer) = answers.next().await {
-        match answer {
-            Ok(theirs) => stats.stats.extend(theirs.stats),
-            Err(remark) => stats.remarks.push(remark),
-        }
+    let asked = read_peers::<Stats>(api, others, &path).await;
+    // A remark makes `rialto stats` fail, so a machine that is known to be down gets none.
+    for (machine, why) in asked.missing.iter().filter(|(machine, _)| !machine.is_down) {
+        stats.remarks.push(format!("cannot get statistics from {}: {why}", machine.name));
     }
-    stats.remarks.sort();
-    Ok(())
+    let unanswered = asked.missing_names();
+    stats.stats.extend(asked.answers.into_iter().flat_map(|theirs| theirs.stats));
+    Ok(unanswered)
 }

@@ -1,6 +1,7 @@
 //! `GET /v1/logs/{name}/search`: asks every machine for the matching lines of its logs, and passes them on.
 //!
 //! No record says which machine has the log of a task that the cluster has forgotten, so all of them are asked.
+//! The client's reading sets the pace, so a search cannot have the deadline of `ask_peers`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,6 +26,7 @@ use super::search_here::{QUEUE_MAX, encode_line, search_here};
 use super::store::LogRange;
 use super::{TAIL_MAX, find, unknown_name};
 use crate::Shared;
+use crate::http::ask_peers::{Machine, QUERIES_MAX, members};
 use crate::http::error::Problem;
 use crate::http::extract::{Options, Segment, switch};
 use crate::http::forward::{self, CallError, encode};
@@ -32,8 +34,6 @@ use crate::http::ndjson::stream_of;
 use crate::http::principal::Identity;
 use crate::tasks::progress::Target;
 
-/// Maximum number of machines that search at once for one request.
-const MACHINES_MAX: usize = 32;
 /// A machine that searches sends a blank line more often than this.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
@@ -64,12 +64,6 @@ pub struct Wanted {
     pub pattern: Option<Pattern>,
 }
 
-struct Machine {
-    peer: PeerId,
-    name: String,
-    is_down: bool,
-}
-
 pub async fn search(
     api: Shared,
     identity: Identity,
@@ -90,18 +84,18 @@ pub async fn search(
     }
     let known = resolve(&api, &name, part).await?;
     let is_known = known.is_some();
-    let (name, owners) = known.unwrap_or((name, BTreeSet::new()));
+    let (name, mut owners) = known.unwrap_or((name, BTreeSet::new()));
     let mut path = format!("/v1/logs/{}/search?here=true&ignore_case={ignore_case}", encode(&name));
     path += &grep.map(|text| format!("&grep={}", encode(&text))).unwrap_or_default();
     for (key, value) in [("tail", part.tail.map(|tail| tail as u64)), ("since", since), ("until", until)] {
         path += &value.map(|value| format!("&{key}={value}")).unwrap_or_default();
     }
-    let machines = api.read(|view| {
-        let rows = view.machines().into_iter().filter(|row| !["left", "no-executor"].contains(&&*row.state));
-        let machines = rows.filter_map(|row| Some((PeerId::from_hex(&row.id)?, row.state == "down", row.name)));
-        machines.map(|(peer, is_down, name)| Machine { peer, name, is_down }).collect::<Vec<_>>()
-    });
-    let (machines, wanted) = (machines.await?, Wanted { name, part, pattern });
+    let machines = api.read(|view| members(&view, |row| row.state != "no-executor")).await?;
+    // A peer that was stopped on purpose is named, but does not make the search fail.
+    for stopped in api.read(|view| members(&view, |row| row.state == "left")).await? {
+        owners.remove(&stopped.peer);
+    }
+    let wanted = Wanted { name, part, pattern };
     let (to, body) = mpsc::channel(QUEUE_MAX);
     background::spawn(async move {
         let _permit = permit;
@@ -116,7 +110,7 @@ pub async fn search(
                 }
             }
         };
-        let all = stream::iter(machines).map(ask).buffer_unordered(MACHINES_MAX).collect::<Vec<u64>>();
+        let all = stream::iter(machines).map(ask).buffer_unordered(QUERIES_MAX).collect::<Vec<u64>>();
         let problem = tokio::select! {
             logs = all => (!is_known && logs.iter().all(|count| *count == 0)).then(|| unknown_name(&wanted.name)),
             () = api.closing.cancelled() => Some(Problem::going_down()),
