@@ -2,6 +2,7 @@
 
 use clap::{Args as Group, Subcommand};
 use rialto_operations::audit::AuditResult;
+use rialto_primitives::parse_duration_ms;
 
 use crate::human;
 
@@ -48,9 +49,19 @@ pub enum AuditCommand {
     /// Show or set the number of days for which entries are kept.
     #[command(after_help = "Examples:\n  rialto audit retention\n  rialto audit retention 365")]
     Retention {
-        /// The new retention, from 1 to 3650. Older entries are deleted.
+        /// The new retention, from 1 to 3650 days, such as 90, 90d or 52w. Older entries are deleted.
+        #[arg(value_parser = days)]
         days: Option<u32>,
     },
+}
+
+fn days(text: &str) -> Result<u32, &'static str> {
+    const DAY_MS: u64 = 86_400_000;
+    let days = match parse_duration_ms(text) {
+        Some(ms) if ms.is_multiple_of(DAY_MS) => u32::try_from(ms / DAY_MS).ok(),
+        _ => text.parse().ok(),
+    };
+    days.ok_or("expected a whole number of days, such as 90, 90d or 52w")
 }
 
 fn result(text: &str) -> Result<AuditResult, String> {
@@ -59,4 +70,13 @@ fn result(text: &str) -> Result<AuditResult, String> {
         .into_iter()
         .find(|one| one.word() == text)
         .ok_or_else(|| "expected ok, failed, refused or disconnected".into())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_retention_is_whole_days() {
+        let read = ["7", "1w", "48h", "1h30m"].map(|text| super::days(text).ok());
+        assert_eq!(read, [Some(7), Some(7), Some(2), None]);
+    }
 }
