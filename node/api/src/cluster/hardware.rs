@@ -1,7 +1,6 @@
 //! The endpoint that confirms a machine's changed hardware.
 
-use axum::body::Body;
-use axum::http::{Method, Request};
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::event;
 use rialto_protocol::view::Eligible;
@@ -12,6 +11,7 @@ use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{NoOptions, Options, Segment};
 use crate::http::principal::Identity;
+use crate::volumes::send_bare;
 
 /// The response to a confirmation.
 #[derive(Serialize, JsonSchema)]
@@ -46,8 +46,5 @@ pub async fn confirm(
         let message = format!("{} is {}; start it, or run the command on that machine", row.name, row.state);
         return Err(Problem::unreachable(&row.name, message));
     }
-    let request = Request::builder().method(Method::POST).uri(format!("/v1/machines/{}/confirm", peer.hex()));
-    let request = request.body(Body::empty()).map_err(|error| Problem::invalid(error.to_string()))?;
-    let answer = api.peers.call(peer, request).await;
-    answer.map_err(|error| Problem::unreachable(&row.name, format!("{} cannot be reached: {error}", row.name)))
+    send_bare(&api, peer, &row.name, Method::POST, format!("/v1/machines/{}/confirm", peer.hex())).await
 }

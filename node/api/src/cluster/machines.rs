@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::Body;
-use axum::http::{Method, Request};
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use rialto_protocol::api::{
     DISK_FAULT, Dependents, DrainReport, Envelope, ErrorCode, MachineRow, Machines, TypedStatus,
@@ -21,6 +20,7 @@ use crate::http::error::Problem;
 use crate::http::extract::{NoOptions, Options, Segment, switch};
 use crate::http::principal::Identity;
 use crate::http::validity::catch_up;
+use crate::volumes::send_bare;
 
 /// The health check fails if the brain does not respond within this time.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -226,8 +226,5 @@ async fn set_draining(api: &Shared, identity: Identity, name: String, on: bool) 
         return Err(Problem::unreachable(&row.name, message));
     }
     let action = if on { "drain" } else { "undrain" };
-    let request = Request::builder().method(Method::POST).uri(format!("/v1/machines/{}/{action}", peer.hex()));
-    let request = request.body(Body::empty()).map_err(|error| Problem::invalid(error.to_string()))?;
-    let answer = api.peers.call(peer, request).await;
-    answer.map_err(|error| Problem::unreachable(&row.name, format!("{} cannot be reached: {error}", row.name)))
+    send_bare(&api, peer, &row.name, Method::POST, format!("/v1/machines/{}/{action}", peer.hex())).await
 }
