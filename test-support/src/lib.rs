@@ -1,13 +1,17 @@
-//! Reports tests that cannot run on this machine, and selects the size of a test.
+//! Reports tests that cannot run on this machine, selects the size of a test, and polls for conditions.
 //!
 //! The Rust test harness has no "skipped" result, so a test that returns early counts as passed. Such a test calls [`skip`]
 //! first. The skip is printed and appended to the file named by `RIALTO_SKIP_LOG`, from which `scripts/test` counts it.
+
+mod polling;
 
 use std::fmt::Display;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
+
+pub use polling::{poll, poll_async};
 
 /// Reports that the current test, or a part of it, is skipped. The caller returns afterwards.
 ///

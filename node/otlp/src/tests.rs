@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt;
 use prost::Message;
@@ -14,6 +14,7 @@ use rialto_node_outbound::{Client, Unrestricted};
 use rialto_node_task::dir::TaskDir;
 use rialto_node_task::forwarding::hand_over;
 use rialto_node_task::log_file::{Stream, Writer};
+use rialto_test_support::poll_async;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
@@ -101,15 +102,11 @@ fn print(log: &mut Writer, text: &str) {
 }
 
 async fn until(forwarder: &Forwarder, is_reached: impl Fn(&Status) -> bool) -> Status {
-    let began = Instant::now();
-    loop {
+    poll_async(Duration::from_secs(60), tokio::time::sleep, async || {
         let status = forwarder.buffers().status().await.remove(0);
-        if is_reached(&status) {
-            return status;
-        }
-        assert!(began.elapsed() < Duration::from_secs(60), "{status:?}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+        if is_reached(&status) { Ok(status) } else { Err(format!("{status:?}")) }
+    })
+    .await
 }
 
 #[tokio::test]

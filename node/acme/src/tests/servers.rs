@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use rialto_test_support::poll;
 use rialto_test_support::require_program;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -28,11 +29,7 @@ pub fn listeners<const N: usize>() -> [TcpListener; N] {
 }
 
 pub fn until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !is_done() {
-        assert!(start.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    poll(Duration::from_secs(60), || is_done().then_some(()).ok_or(what));
 }
 
 /// Writes a shell script. A child process writes it, because a file that this process has open for writing while

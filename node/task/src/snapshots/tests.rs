@@ -2,6 +2,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use rialto_protocol::model::disk_use::DiskTargets;
+use rialto_test_support::poll;
 use tempfile::TempDir;
 
 use super::*;
@@ -94,9 +95,7 @@ fn a_removed_volume_keeps_only_the_snapshots_that_are_being_read() {
     assert_eq!(take(&store, 3, None, &|| true).unwrap_err().kind(), io::ErrorKind::NotFound);
     assert!(!store.dir(ID).exists(), "a snapshot does not bring the volume back");
     drop(reader);
-    let began = Instant::now();
-    while store.going(ID).exists() {
-        assert!(began.elapsed() < Duration::from_secs(60), "the last reader completes the deletion");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    poll(Duration::from_secs(60), || {
+        if store.going(ID).exists() { Err("the last reader completes the deletion") } else { Ok(()) }
+    });
 }

@@ -1,11 +1,12 @@
 //! Tests the explain and ledger endpoints on three peers with real brains.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http_body_util::BodyExt;
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
 use rialto_protocol::view::snapshot::Snapshot;
+use rialto_test_support::poll_async;
 use serde_json::{Value, json};
 
 use super::fixture::TestApi;
@@ -32,16 +33,12 @@ async fn three() -> (Vec<TestApi>, Vec<Peer>) {
 }
 
 async fn explained(server: &TestApi, name: &str, so: impl Fn(&Value) -> bool) -> Value {
-    let began = Instant::now();
-    loop {
+    poll_async(Duration::from_secs(20), tokio::time::sleep, async || {
         let (status, answer) = server.get(&format!("/v1/explain/{name}")).await;
         assert_eq!(status, 200, "{answer}");
-        if so(&answer) {
-            return answer;
-        }
-        assert!(began.elapsed() < Duration::from_secs(20), "{answer:#}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        if so(&answer) { Ok(answer) } else { Err(format!("{answer:#}")) }
+    })
+    .await
 }
 
 fn reasons(answer: &Value) -> Vec<(String, String)> {
@@ -108,17 +105,13 @@ async fn unknown_subject_is_not_found() {
         ("%2e%2e", "app"),
     ] {
         for server in &servers {
-            let began = Instant::now();
-            loop {
+            poll_async(Duration::from_secs(20), tokio::time::sleep, async || {
                 // The app may not have reached this peer yet.
                 let (status, answer) = server.get(&format!("/v1/explain/{name}")).await;
                 assert_eq!(status, 404, "{name}: {answer}");
-                if answer["where"] == place {
-                    break;
-                }
-                assert!(began.elapsed() < Duration::from_secs(20), "{name}: {answer}");
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+                if answer["where"] == place { Ok(()) } else { Err(format!("{name}: {answer}")) }
+            })
+            .await;
         }
     }
 }

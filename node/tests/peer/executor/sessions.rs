@@ -3,6 +3,8 @@
 use std::io::Read;
 use std::time::Duration;
 
+use rialto_test_support::poll_async;
+
 use super::support::session::{Session, command, exec, with, words};
 use super::support::{GRACE_MS, PATIENCE, Peer, containers_run, exited, has_ended, host, script};
 use rialto_protocol::api::session::{Exec, Frame, Open, Size};
@@ -500,17 +502,13 @@ async fn a_disconnect_hangs_up_a_session_and_a_revocation_ends_all_its_processes
     let claim = peer.start(with(host(&["sleep", "700"]), |container| container.init = true));
     peer.running(claim).await;
     let sleeps_become = async |expected: &[&str]| {
-        let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-        loop {
+        poll_async(Duration::from_secs(60), tokio::time::sleep, async || {
             let lines = exec(&peer, claim, &["sh", "-c", "cat /proc/[0-9]*/cmdline"]).await.output;
             let all = ["700", "701", "702", "703", "704"];
             let found: Vec<&str> = all.into_iter().filter(|time| lines.contains(&format!("sleep\0{time}\0"))).collect();
-            if found == expected {
-                return;
-            }
-            assert!(tokio::time::Instant::now() < deadline, "{found:?} instead of {expected:?}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+            if found == expected { Ok(()) } else { Err(format!("{found:?} instead of {expected:?}")) }
+        })
+        .await;
     };
     // Another session's process, which must stay.
     exec(&peer, claim, &["sh", "-c", "sleep 704 >/dev/null 2>&1 &"]).await;

@@ -8,6 +8,7 @@ use rialto_node::identity::Identity;
 use rialto_node::mesh::{Config, Mesh, MeshEvent};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::wire::Message;
+use rialto_test_support::poll_async;
 use tempfile::TempDir;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::mpsc;
@@ -160,11 +161,11 @@ pub async fn all_linked(nodes: &mut [Node]) {
 
 /// Polls the counters until the condition holds, because counters emit no events.
 pub async fn counted(mesh: &Mesh, what: &str, is_so: impl Fn(&rialto_node::mesh::MeshCounters) -> bool) {
-    let end = Instant::now() + TIMEOUT;
-    while !is_so(&mesh.counters()) {
-        assert!(Instant::now() < end, "timed out waiting for {what}: {:?}", mesh.counters());
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    poll_async(TIMEOUT, tokio::time::sleep, async || {
+        let counters = mesh.counters();
+        if is_so(&counters) { Ok(()) } else { Err(format!("{what}: {counters:?}")) }
+    })
+    .await;
 }
 
 /// Returns a minimal numbered message.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use rialto_node::identity::Identity;
 use rialto_node::mesh::{Config, Mesh, MeshError, Packet};
 use rialto_protocol::wire::Message;
+use rialto_test_support::poll_async;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -248,11 +249,11 @@ async fn idle_connection_closes_and_reopens_for_the_next_message() {
     assert!(one.mesh.send(other.peer(), beat(1)));
     assert_eq!(other.message(one.peer()).await, beat(1));
     assert_eq!(one.mesh.connections().1, 1);
-    let began = Instant::now();
-    while [one.mesh.connections(), other.mesh.connections()] != [(0, 0); 2] {
-        assert!(began.elapsed() < Duration::from_secs(15), "it is still open");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let is_closed = || [one.mesh.connections(), other.mesh.connections()] == [(0, 0); 2];
+    poll_async(Duration::from_secs(15), tokio::time::sleep, async || {
+        is_closed().then_some(()).ok_or("it is still open")
+    })
+    .await;
     assert!(other.mesh.send(one.peer(), beat(2)));
     assert_eq!(one.message(other.peer()).await, beat(2));
 }

@@ -402,12 +402,7 @@ pub fn hierarchy(controller: &str) -> PathBuf {
 
 /// Waits until `is_met`, for at most a minute.
 pub async fn eventually(what: &str, is_met: impl Fn() -> bool) {
-    let met = async {
-        while !is_met() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, met).await.expect(what);
+    rialto_test_support::poll_async(PATIENCE, tokio::time::sleep, async || is_met().then_some(()).ok_or(what)).await;
 }
 
 /// Removes a cgroup and its descendants, unless they have processes.
