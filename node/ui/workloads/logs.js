@@ -3,7 +3,7 @@
 import { ApiError, path, stream } from "../core/api.js";
 import { seriesColor } from "../core/chart.js";
 import { h, keep, update } from "../core/dom.js";
-import { clock, count, number } from "../core/format.js";
+import { clock, count, listed, number } from "../core/format.js";
 import { pause } from "../core/live.js";
 import { setQuery } from "../core/router.js";
 import { empty, errorNotice, loading } from "../core/states.js";
@@ -154,9 +154,15 @@ export function logCard(name, query, signal, picker) {
     if (state === "ended") return;
     buffer = new LogBuffer();
     const options = { grep: search.value ? escaped(search.value) : undefined, ignore_case: true, tail };
+    /** @type {string[]} */
+    const messages = [];
     try {
       for await (const line of stream(path`/v1/logs/${name}/search`, { query: options, signal: until })) {
-        if (line.failed ?? line.skipped) failure = new ApiError(0, line.failed ?? line.skipped);
+        const missing = line.failed ?? line.skipped;
+        if (missing) {
+          messages.push(missing.message);
+          failure = new ApiError(0, { ...missing, message: listed(messages) });
+        }
         if (line.output) buffer.addWhole(line.output);
         drawSoon();
       }
