@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ed25519_dalek::{Signer, SigningKey, VerifyingKey};
-use rialto_protocol::base::ids::{ClusterId, PeerId};
-use rialto_protocol::ledger::record::{Signature, Stored};
-use rialto_protocol::wire;
+use rialto_data::base::ids::{ClusterId, PeerId};
+use rialto_data::ledger::record::{Signature, Stored};
+use rialto_data::wire;
 use rialto_storage::state_file;
 use serde::{Deserialize, Serialize};
 

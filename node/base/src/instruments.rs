@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use rialto_protocol::base::histogram::Histogram;
+use rialto_data::base::histogram::Histogram;
 
 /// The transactions of the ledger's store.
 pub static COMMITS: Timer = Timer::new(Histogram::SHORT);

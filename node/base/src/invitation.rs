@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
-use rialto_protocol::wire;
+use rialto_data::base::ids::{ClusterId, InvitationId, PeerId};
+use rialto_data::wire;
 use serde::{Deserialize, Serialize};
 
 /// The prefix of every token of this version.

@@ -1,10 +1,10 @@
-//! A semaphore that gives each namespace a fair part, by the rule of [`rialto_protocol::model::pool::room`].
+//! A semaphore that gives each namespace a fair part, by the rule of [`rialto_data::model::pool::room`].
 
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rialto_protocol::model::pool::room;
+use rialto_data::model::pool::room;
 use tokio::sync::Notify;
 
 /// Capacity of which one namespace may hold `limit`, and all together three times as much. Clones share it.

@@ -7,8 +7,8 @@
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use crypto_box::aead::{Error, OsRng};
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::secret::Sealed;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::secret::Sealed;
 
 use crate::identity::{Identity, random};
 

@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::ledger::record::{Signature, Stored};
-use rialto_protocol::wire::Message;
+use rialto_data::base::ids::PeerId;
+use rialto_data::ledger::record::{Signature, Stored};
+use rialto_data::wire::Message;
 
 use crate::identity::Identity;
 
@@ -59,10 +59,10 @@ pub fn proved(records: &[Arc<Stored>]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rialto_protocol::ledger::clock_report::{SignedClockReport, clock_report_to_sign};
-    use rialto_protocol::ledger::record::{Draft, Entry, Frame, Kind, Record, RecordKey, SCHEMA};
-    use rialto_protocol::ledger::sync::Records;
-    use rialto_protocol::model::ClockReport;
+    use rialto_data::ledger::clock_report::{SignedClockReport, clock_report_to_sign};
+    use rialto_data::ledger::record::{Draft, Entry, Frame, Kind, Record, RecordKey, SCHEMA};
+    use rialto_data::ledger::sync::Records;
+    use rialto_data::model::ClockReport;
 
     fn sealed(owner: &Identity, count: u64) -> (Frame, Vec<Arc<Stored>>) {
         let record = |seq: u64| {

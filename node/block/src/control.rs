@@ -8,12 +8,12 @@
 
 use std::io;
 
+use rialto_data::base::codec;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::copies::{CopyOrder, CopyReport};
+use rialto_data::model::register::{RegisterReply, RegisterRequest};
 use rialto_node_process::framing;
 use rialto_node_process::launch::Program;
-use rialto_protocol::base::codec;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::copies::{CopyOrder, CopyReport};
-use rialto_protocol::model::register::{RegisterReply, RegisterRequest};
 use serde::{Deserialize, Serialize};
 
 /// The newest version of this protocol.
@@ -128,8 +128,8 @@ pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::base::ids::VolumeId;
-    use rialto_protocol::model::register::Operation;
+    use rialto_data::base::ids::VolumeId;
+    use rialto_data::model::register::Operation;
     use serde::de::DeserializeOwned;
     use serde_json::{Value, json};
 

@@ -20,10 +20,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use rialto_data::base::ids::{PeerId, VolumeId};
+use rialto_data::model::copies::{CopyOrder, CopyReport, Fault, Role};
+use rialto_data::model::register::{RegisterReply, RegisterRequest};
 use rialto_node_runner::{Failure, Name, supervise};
-use rialto_protocol::base::ids::{PeerId, VolumeId};
-use rialto_protocol::model::copies::{CopyOrder, CopyReport, Fault, Role};
-use rialto_protocol::model::register::{RegisterReply, RegisterRequest};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

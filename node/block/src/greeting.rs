@@ -1,6 +1,6 @@
 //! The first bytes of a connection between copies, which tell the daemon whose connection it is. TLS follows.
 
-use rialto_protocol::base::ids::{PeerId, VolumeId};
+use rialto_data::base::ids::{PeerId, VolumeId};
 
 /// Names the protocol and its version.
 const MAGIC: [u8; 8] = *b"rialtov1";

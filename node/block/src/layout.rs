@@ -18,8 +18,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use rialto_data::base::ids::VolumeId;
 use rialto_node_base::sys::process::Process;
-use rialto_protocol::base::ids::VolumeId;
 
 const COPIES: &str = "volumes/copies";
 const MARKS: &str = "copy-marks";

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
 
-use rialto_protocol::base::ids::{hex, unhex};
+use rialto_data::base::ids::{hex, unhex};
 // Unlike `sha2`, `ring` uses vector instructions on processors without SHA instructions.
 use ring::digest::{self, Context, SHA256};
 

@@ -7,9 +7,9 @@ use std::io;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use rialto_protocol::model::images::{IMPORT_MARK, digest_of, tag_of};
-use rialto_protocol::model::shipped::is_shipped;
-use rialto_protocol::view::ImageBuild;
+use rialto_data::model::images::ImageBuild;
+use rialto_data::model::images::{IMPORT_MARK, digest_of, tag_of};
+use rialto_data::model::shipped::is_shipped;
 
 use super::blob::Digest;
 use super::fetch::{Fetch, Sources};

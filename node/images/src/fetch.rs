@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt};
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::shipped::is_shipped;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::shipped::is_shipped;
 
 use super::blob::Digest;
 use super::logins::log_in;

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use rialto_data::model::shipped::is_shipped;
 use rialto_node_base::reserve;
 use rialto_node_task::dir::{Image, TaskDir};
-use rialto_protocol::model::shipped::is_shipped;
 
 use super::blob::Digest;
 use super::layer_sums::DAMAGED;

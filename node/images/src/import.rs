@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Instant;
 
 use nix::libc;
-use rialto_protocol::model::shipped::is_shipped;
+use rialto_data::model::shipped::is_shipped;
 
 use super::blob::{Digest, Hashing, receive};
 use super::docker_archive::{self, Saved};

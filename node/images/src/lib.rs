@@ -80,13 +80,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Instant, SystemTime};
 
+use rialto_data::api::ErrorCode;
+use rialto_data::api::session::Failed;
+use rialto_data::model::app::NAMESPACE;
+use rialto_data::model::shipped::is_shipped;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_node_task::dir::{Image, Layers};
-use rialto_protocol::api::ErrorCode;
-use rialto_protocol::api::session::Failed;
-use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::shipped::is_shipped;
 use rialto_storage::atomic_file::{self, Durability};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, watch};

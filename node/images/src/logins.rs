@@ -1,7 +1,7 @@
 //! Cluster-wide registry logins. They are used if a machine has no credentials of its own, or if those are denied.
 
 use futures::future::BoxFuture;
-use rialto_protocol::model::app::NAMESPACE;
+use rialto_data::model::app::NAMESPACE;
 
 use super::registry_config::{Credentials, Endpoint};
 

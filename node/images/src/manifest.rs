@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use oci_spec::image::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest};
+use rialto_data::model::health::{HealthCheck, HealthTest};
 use rialto_node_base::json::check_size;
-use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -91,7 +91,7 @@ impl Manifest {
     pub fn config(&self, bytes: &[u8]) -> Result<Config, ImageError> {
         let image: ImageConfiguration = document("configuration", bytes)?;
         let (wanted, found) = (architecture(), image.architecture().to_string());
-        if found != wanted && found != rialto_protocol::model::shipped::ARCHITECTURE {
+        if found != wanted && found != rialto_data::model::shipped::ARCHITECTURE {
             return Err(ImageError::Invalid(format!("the image is built for {found}, but this machine is {wanted}")));
         }
         let ids = image.rootfs().diff_ids().iter();

@@ -1,6 +1,6 @@
 //! Validates and parses image references.
 
-use rialto_protocol::model::app::registry_of;
+use rialto_data::model::app::registry_of;
 
 use super::ImageError;
 use super::blob::Digest;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::{fs, io};
 
+use rialto_data::model::app::{NAMESPACE, is_dns_label};
 use rialto_node_base::pool::Pool;
-use rialto_protocol::model::app::{NAMESPACE, is_dns_label};
 use rialto_storage::state_file;
 use tokio::sync::watch;
 

@@ -6,13 +6,13 @@ use std::time::Instant;
 
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::app::NAMESPACE;
+use rialto_data::model::shipped::is_shipped;
+use rialto_data::model::{PullPolicy, TaskSpec};
 use rialto_node_base::background;
 use rialto_node_base::instruments::PULLS;
 use rialto_node_task::dir::Image;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::shipped::is_shipped;
-use rialto_protocol::model::{PullPolicy, TaskSpec};
 
 use super::blob::Digest;
 use super::fetch::{Bytes, Fetch, Source, Sources};

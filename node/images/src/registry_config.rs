@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use rialto_protocol::model::app::registry_of;
-use rialto_protocol::model::secret::canonical_registry;
+use rialto_data::model::app::registry_of;
+use rialto_data::model::secret::canonical_registry;
 use serde::Deserialize;
 
 use super::ImageError;

@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::shipped::is_shipped;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::shipped::is_shipped;
 
 use super::blob::Digest;
 use super::fetch::{Fetch, Sources};

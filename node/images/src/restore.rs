@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Read;
 
-use rialto_protocol::view::ImageBuild;
+use rialto_data::model::images::ImageBuild;
 
 use super::blob::{Digest, receive};
 use super::{ImageError, Images};

@@ -7,10 +7,10 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use rialto_data::model::TaskSpec;
+use rialto_data::model::app::NAMESPACE;
+use rialto_data::model::shipped::{BYTES_MAX, digest_in};
 use rialto_node_task::dir::{Image, Layers};
-use rialto_protocol::model::TaskSpec;
-use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::shipped::{BYTES_MAX, digest_in};
 
 use super::blob::Digest;
 use super::fetch::{Fetch, Sources};

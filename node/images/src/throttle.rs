@@ -59,7 +59,7 @@ impl Throttled {
     pub fn new(images: &Images, registry: Registry, purpose: Purpose) -> Self {
         // The gate caches manifests, which one namespace must not get from another.
         let scope = match images.namespace() {
-            rialto_protocol::model::app::NAMESPACE => registry.endpoint.scope(),
+            rialto_data::model::app::NAMESPACE => registry.endpoint.scope(),
             other => Digest::of(format!("{other} {}", registry.endpoint.scope()).as_bytes()).hex(),
         };
         Self { scope, registry, images: images.clone(), purpose }

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use rialto_data::base::ids::ClaimId;
 use rialto_node_base::host::{is_disk_full, is_disk_low};
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_task::dir::TaskDir;
 use rialto_node_task::log_file::{self, LogFile};
-use rialto_protocol::base::ids::ClaimId;
 use rialto_storage::atomic_file::{self, Durability};
 
 use crate::block::Block;

@@ -9,8 +9,8 @@ use std::io::{self, BufReader, Read};
 use std::ops::Range;
 use std::path::Path;
 
+use rialto_data::base::ids::ClaimId;
 use rialto_node_task::log_file::Output;
-use rialto_protocol::base::ids::ClaimId;
 use zstd::bulk::{Compressor, Decompressor};
 use zstd::zstd_safe::CParameter;
 

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use rialto_protocol::base::ids::ClaimId;
+use rialto_data::base::ids::ClaimId;
 
 use crate::label::Scope;
 

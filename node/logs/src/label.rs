@@ -1,8 +1,8 @@
 //! The namespace and the task to which a log belongs.
 
+use rialto_data::model::app::NAMESPACE;
+use rialto_data::model::namespace::namespace_fault;
 use rialto_node_task::dir::Plan;
-use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::namespace::namespace_fault;
 
 /// One incarnation of a namespace. A later namespace of the same name cannot read its logs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

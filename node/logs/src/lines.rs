@@ -1,7 +1,7 @@
 //! Selects lines from the consecutive blocks of one log. A line may span blocks, and has the time of its first byte.
 
 use memchr::{memchr, memrchr};
-use rialto_operations::logs::{Excerpt, LINE_BYTES_MAX};
+use rialto_data::logs::{Excerpt, LINE_BYTES_MAX};
 
 use crate::block::{Block, Head};
 use crate::search::Query;

@@ -8,9 +8,9 @@ use std::fs;
 use std::io;
 use std::ops::Range;
 
+use rialto_data::base::ids::ClaimId;
+use rialto_data::logs::{Excerpt, Pattern};
 use rialto_node_task::log_file::{self, LogFile};
-use rialto_operations::logs::{Excerpt, Pattern};
-use rialto_protocol::base::ids::ClaimId;
 
 use crate::archive::Archive;
 use crate::block::{Block, Decoder, Head, Reader};

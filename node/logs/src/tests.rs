@@ -4,10 +4,10 @@ use std::fs;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use rialto_data::base::ids::ClaimId;
+use rialto_data::logs::{Excerpt, LINE_BYTES_MAX, Pattern};
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_task::log_file::{Stream, Writer};
-use rialto_operations::logs::{Excerpt, LINE_BYTES_MAX, Pattern};
-use rialto_protocol::base::ids::ClaimId;
 use serde_json::{Value, json};
 
 use crate::{Archive, Query, Retention, Scope, Sink};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, RwLock};
 
 use libp2p::StreamProtocol;
-use rialto_protocol::base::ids::PeerId;
+use rialto_data::base::ids::PeerId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum number of streams per connection. Yamux closes a connection that exceeds it, so the per-protocol limits of

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, identity};
-use rialto_protocol::base::ids::PeerId;
+use rialto_data::base::ids::PeerId;
 
 /// Converts a libp2p peer id. Returns `None` unless its key is ed25519.
 pub(super) fn peer_of(theirs: &libp2p::PeerId) -> Option<PeerId> {

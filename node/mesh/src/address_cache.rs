@@ -8,7 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use rialto_protocol::base::ids::PeerId;
+use rialto_data::base::ids::PeerId;
 use rialto_storage::state_file;
 
 /// The name of the cache file in the data directory.

@@ -23,7 +23,7 @@ use libp2p::swarm::{
     THandlerOutEvent, ToSwarm,
 };
 use libp2p::{Stream, StreamProtocol};
-use rialto_protocol::base::ids::PeerId;
+use rialto_data::base::ids::PeerId;
 use tokio::sync::{mpsc, oneshot};
 
 use super::OpenError;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
 use libp2p::{Stream, noise};
-use rialto_protocol::base::ids::{ClusterId, PeerId};
+use rialto_data::base::ids::{ClusterId, PeerId};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rialto_protocol::wire::Message;
+use rialto_data::wire::Message;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use libp2p::Stream;
+use rialto_data::base::codec::MESSAGE_BYTES_MAX;
+use rialto_data::base::ids::{InvitationId, PeerId};
+use rialto_data::ledger::record::Stored;
 use rialto_node_base::invitation::Invitation;
-use rialto_protocol::base::codec::MESSAGE_BYTES_MAX;
-use rialto_protocol::base::ids::{InvitationId, PeerId};
-use rialto_protocol::ledger::record::Stored;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};

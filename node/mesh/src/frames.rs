@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{AsyncRead, AsyncWrite};
-use rialto_protocol::base::codec::MESSAGE_BYTES_MAX;
-use rialto_protocol::ledger::record::Frame;
-use rialto_protocol::wire::{self, Message};
+use rialto_data::base::codec::MESSAGE_BYTES_MAX;
+use rialto_data::ledger::record::Frame;
+use rialto_data::wire::{self, Message};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 

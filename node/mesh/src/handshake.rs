@@ -18,7 +18,7 @@ use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade,
 use libp2p::core::{ConnectedPoint, Endpoint};
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, Transport, TransportError, noise, yamux};
-use rialto_protocol::base::ids::PeerId;
+use rialto_data::base::ids::PeerId;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{AsyncRead, AsyncWrite, SinkExt, StreamExt};
+use rialto_data::base::ids::{ClusterId, InvitationId, PeerId};
+use rialto_data::ledger::record::Stored;
+use rialto_data::model::place::{ENCRYPT_ALWAYS, is_private};
+use rialto_data::wire;
 use rialto_node_base::invitation::{Invitation, Secret};
-use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
-use rialto_protocol::ledger::record::Stored;
-use rialto_protocol::model::place::{ENCRYPT_ALWAYS, is_private};
-use rialto_protocol::wire;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::timeout;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures::{SinkExt, StreamExt};
 use libp2p::Stream;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::wire::{PeerIncoming, PeerMessage};
+use rialto_data::base::ids::PeerId;
+use rialto_data::wire::{PeerIncoming, PeerMessage};
 use tokio::time::timeout;
 use tokio_util::codec::LengthDelimitedCodecError;
 

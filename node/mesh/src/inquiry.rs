@@ -10,9 +10,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use rialto_data::base::ids::{ClusterId, InvitationId, PeerId};
+use rialto_data::model::machine::InvitationRoute;
 use rialto_node_base::invitation::{ADDRESSES_MAX, Invitation};
-use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
-use rialto_protocol::view::InvitationRoute;
 use serde::{Deserialize, Serialize};
 
 use super::context::Shared;

@@ -60,13 +60,13 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
 use libp2p::{identity, noise};
+use rialto_data::base::ids::{ClusterId, InvitationId, PeerId};
+use rialto_data::ledger::record::Stored;
+use rialto_data::wire::Message;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::identity::Identity;
 use rialto_node_base::invitation::Invitation;
 use rialto_node_runner::{Failure, Name, joined, succeeded, supervise};
-use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
-use rialto_protocol::ledger::record::Stored;
-use rialto_protocol::wire::Message;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
-use rialto_protocol::ledger::record::Stored;
-use rialto_protocol::wire::PeerMessage;
+use rialto_data::base::ids::{ClusterId, InvitationId, PeerId};
+use rialto_data::ledger::record::Stored;
+use rialto_data::wire::PeerMessage;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::MeshEvent;

@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::Subnet;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::Subnet;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::Instant;
 

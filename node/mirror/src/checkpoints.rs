@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rialto_protocol::base::ids::PeerId;
+use rialto_data::base::ids::PeerId;
 
 use crate::flushes::{Job, SyncJob};
 use crate::message::{Answer, Command, Message, Regions};

@@ -4,7 +4,7 @@
 //! flushes that arrived before it began.
 
 use bytes::Bytes;
-use rialto_protocol::base::ids::PeerId;
+use rialto_data::base::ids::PeerId;
 
 use crate::checkpoints::Purpose;
 use crate::links::unexpected;

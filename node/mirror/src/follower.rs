@@ -1,7 +1,7 @@
 //! A secondary: it accepts a primary's stream and applies it in order.
 
 use bytes::Bytes;
-use rialto_protocol::base::ids::PeerId;
+use rialto_data::base::ids::PeerId;
 
 use crate::checkpoints::Purpose;
 use crate::links::unexpected;

@@ -1,6 +1,6 @@
 //! When the primary formats, mounts and unmounts the volume, and how it fences its tasks.
 
-use rialto_protocol::model::copies::Intent;
+use rialto_data::model::copies::Intent;
 
 use crate::mirror::RETRY_MS;
 use crate::store::{self, Disk};

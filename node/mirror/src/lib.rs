@@ -21,9 +21,9 @@ mod roles;
 pub mod store;
 
 use bytes::Bytes;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::copies::{CopyOrder, CopyReport};
-use rialto_protocol::model::register::{Operation, RegisterReply};
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::copies::{CopyOrder, CopyReport};
+use rialto_data::model::register::{Operation, RegisterReply};
 
 pub use flushes::{SyncJob, SyncResult};
 pub use injected_bug::InjectedBug;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::base::time::wait_ms;
+use rialto_data::base::ids::PeerId;
+use rialto_data::base::time::wait_ms;
 
 use crate::message::{Command, Frame, Message, Status, VERSION};
 use crate::resync::Stream;

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::register::Register;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::register::Register;
 use serde::{Deserialize, Serialize};
 
 use crate::IO_BYTES_MAX;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use rialto_protocol::Now;
-use rialto_protocol::base::codec;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::copies::{CopyOrder, Intent, Role, Scrub};
-use rialto_protocol::model::register::Register;
+use rialto_data::base::codec;
+use rialto_data::base::ids::PeerId;
+use rialto_data::base::time::Now;
+use rialto_data::model::copies::{CopyOrder, Intent, Role, Scrub};
+use rialto_data::model::register::Register;
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoints::Checkpoints;

@@ -1,8 +1,8 @@
 //! The copy's access to the register: one operation at a time, and what the copy learns from each value.
 
-use rialto_protocol::base::time::wait_ms;
-use rialto_protocol::model::copies::Intent;
-use rialto_protocol::model::register::{Operation, Register, RegisterReply};
+use rialto_data::base::time::wait_ms;
+use rialto_data::model::copies::Intent;
+use rialto_data::model::register::{Operation, Register, RegisterReply};
 
 use crate::message::Status;
 use crate::roles::{FORMAT_EPOCH, Plan};

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::copies::Scrub;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::copies::Scrub;
 
 use crate::links::{Link, unexpected};
 use crate::message::Message;

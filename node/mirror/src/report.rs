@@ -1,6 +1,6 @@
 //! What the copy reports to its machine's brain.
 
-use rialto_protocol::model::copies::{BlockSnapshot, CopyReport, Fault, Intent, Role};
+use rialto_data::model::copies::{BlockSnapshot, CopyReport, Fault, Intent, Role};
 
 use crate::mirror::Trouble;
 use crate::roles::Plan;

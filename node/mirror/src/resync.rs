@@ -4,7 +4,7 @@
 //! secondary equal, however busy the volume is. The pass holds one region's hashes at a time.
 
 use bytes::Bytes;
-use rialto_protocol::base::ids::PeerId;
+use rialto_data::base::ids::PeerId;
 
 use crate::links::unexpected;
 use crate::message::{Answer, Begin, Command, Message, Regions};

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::copies::Intent;
-use rialto_protocol::model::register::Register;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::copies::Intent;
+use rialto_data::model::register::Register;
 
 use crate::store::{Disk, Error};
 use crate::{Failure, InjectedBug, Mirror};

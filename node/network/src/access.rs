@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use rialto_protocol::model::{Ranges, Subnet};
+use rialto_data::model::{Ranges, Subnet};
 
 use super::rules::{self, Desired, PUBLISHED_BITS};
 
@@ -66,7 +66,7 @@ impl Access {
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::model::Range;
+    use rialto_data::model::Range;
 
     use super::*;
 

@@ -16,9 +16,9 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use rialto_protocol::model::ports::numbers_text;
-use rialto_protocol::model::{Ranges, Subnet};
-use rialto_protocol::view::network::{MachineNet, Machines};
+use rialto_data::model::desired_network::{MachineNet, Machines};
+use rialto_data::model::ports::numbers_text;
+use rialto_data::model::{Ranges, Subnet};
 use tokio::sync::watch;
 
 use super::netlink::{Mac, Route};

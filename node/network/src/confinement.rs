@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
-use rialto_protocol::model::PortBinding;
-use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::listeners::Listeners;
-use rialto_protocol::model::namespace::unqualify;
-use rialto_protocol::model::ports::HostPorts;
-use rialto_protocol::view::network_tenancy::{HostPort, Tenancy};
+use rialto_data::model::PortBinding;
+use rialto_data::model::app::NAMESPACE;
+use rialto_data::model::desired_network::{HostPort, Tenancy};
+use rialto_data::model::listeners::Listeners;
+use rialto_data::model::namespace::unqualify;
+use rialto_data::model::ports::HostPorts;
 
 use super::Names;
 use super::ingress::{chain_of, matching, to_published};
@@ -223,11 +223,11 @@ fn sockets(listeners: &[SocketAddrV4], addresses: &[Ipv4Addr], protocol: &str) -
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::base::ids::{ClaimId, PeerId};
-    use rialto_protocol::model::Range;
-    use rialto_protocol::model::namespace::qualify;
-    use rialto_protocol::view::network::{AppNet, TaskNet};
-    use rialto_protocol::view::network_tenancy::NamespaceNet;
+    use rialto_data::base::ids::{ClaimId, PeerId};
+    use rialto_data::model::Range;
+    use rialto_data::model::desired_network::NamespaceNet;
+    use rialto_data::model::desired_network::{AppNet, TaskNet};
+    use rialto_data::model::namespace::qualify;
 
     use super::*;
 

@@ -12,7 +12,7 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use nix::libc::{self, NLM_F_ACK, NLM_F_DUMP};
-use rialto_protocol::model::Ranges;
+use rialto_data::model::Ranges;
 
 use super::access::{Access, Flow};
 use super::nfnetlink::{self, NESTED, attribute, find, kind, request};
@@ -217,7 +217,7 @@ fn flow_to_another(flow: &[u8], range: Ranges, is_stale: impl Fn(Ipv4Addr) -> bo
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::model::Range;
+    use rialto_data::model::Range;
 
     use super::*;
 

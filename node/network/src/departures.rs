@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn, sendto, socket};
+use rialto_data::model::Ranges;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_runner::{Failure, failed, joined, succeeded};
-use rialto_protocol::model::Ranges;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;

@@ -5,7 +5,7 @@
 //! The rules rewrite the port of a query after all filters, and that of a response before them. Conntrack and the host's
 //! firewall therefore see only port 53. With DNAT, a firewall that admits port 53 from tasks would drop the queries.
 
-use rialto_protocol::model::Subnet;
+use rialto_data::model::Subnet;
 
 /// The port at which the peer serves DNS to its tasks, on the gateway address. No common service uses it, and an
 /// unprivileged program cannot take it while the peer restarts.

@@ -9,9 +9,9 @@ use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
+use rialto_data::model::Subnet;
+use rialto_data::model::network::SUBNET_BITS;
 use rialto_node_tunnel::client::{Tunnel, create_device};
-use rialto_protocol::model::Subnet;
-use rialto_protocol::model::network::SUBNET_BITS;
 use tokio::sync::watch;
 
 use super::client_address::{FORWARDED_MARK, FORWARDED_MASK, mark_of};
@@ -201,7 +201,7 @@ impl Encryption<'_> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use rialto_protocol::model::Range;
+    use rialto_data::model::Range;
 
     use super::*;
 

@@ -14,9 +14,9 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use rialto_data::model::Subnet;
 use rialto_node_runner::{Failure, Name, succeeded, supervise};
 use rialto_primitives::Backoff;
-use rialto_protocol::model::Subnet;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -242,7 +242,7 @@ impl Trial {
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::model::Range;
+    use rialto_data::model::Range;
 
     use super::*;
 

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use rialto_protocol::model::PortBinding;
-use rialto_protocol::model::namespace::unqualify;
-use rialto_protocol::model::ports::{Holders, HostPorts, numbers_text};
-use rialto_protocol::view::network::{AppNet, ServiceNet};
+use rialto_data::model::PortBinding;
+use rialto_data::model::desired_network::{AppNet, ServiceNet};
+use rialto_data::model::namespace::unqualify;
+use rialto_data::model::ports::{Holders, HostPorts, numbers_text};
 
 use super::rules::{Desired, PUBLISHED_MARK, digest, to_one_of};
 use super::ruleset::Ruleset;

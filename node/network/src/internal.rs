@@ -6,8 +6,8 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use rialto_protocol::model::{Ranges, Subnet};
-use rialto_protocol::view::network_members::INTERNAL;
+use rialto_data::model::desired_network::INTERNAL;
+use rialto_data::model::{Ranges, Subnet};
 
 use super::namespace::Namespace;
 use super::netlink::{Netlink, Route, TASK_LINK};

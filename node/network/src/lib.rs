@@ -96,8 +96,8 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use rialto_protocol::base::ids::{ClaimId, PeerId};
-use rialto_protocol::model::{Range, Subnet};
+use rialto_data::base::ids::{ClaimId, PeerId};
+use rialto_data::model::{Range, Subnet};
 use tokio::sync::watch;
 use tokio::time::timeout;
 

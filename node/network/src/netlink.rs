@@ -12,8 +12,8 @@ use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 
 use futures::TryStreamExt;
 use nix::libc;
+use rialto_data::model::floating::is_floating_label;
 use rialto_node_base::background;
-use rialto_protocol::model::floating::is_floating_label;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol};

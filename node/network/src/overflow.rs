@@ -2,8 +2,8 @@
 
 use std::sync::{MutexGuard, PoisonError};
 
-use rialto_protocol::model::Ranges;
-use rialto_protocol::model::network::{Block, OverflowRange, OverflowSetting};
+use rialto_data::model::Ranges;
+use rialto_data::model::network::{Block, OverflowRange, OverflowSetting};
 
 use super::{Network, is_peers_link};
 

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::Subnet;
-use rialto_protocol::model::namespace::unqualify;
-use rialto_protocol::view::network::AppNet;
-use rialto_protocol::view::network_tenancy::Tenancy;
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::Subnet;
+use rialto_data::model::desired_network::AppNet;
+use rialto_data::model::desired_network::Tenancy;
+use rialto_data::model::namespace::unqualify;
 
 use super::sources::{LocalTasks, TaskIdentity};
 
@@ -76,10 +76,10 @@ impl Owners {
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::model::Range;
-    use rialto_protocol::model::namespace::qualify;
-    use rialto_protocol::view::network::TaskNet;
-    use rialto_protocol::view::network_tenancy::NamespaceNet;
+    use rialto_data::model::Range;
+    use rialto_data::model::desired_network::NamespaceNet;
+    use rialto_data::model::desired_network::TaskNet;
+    use rialto_data::model::namespace::qualify;
 
     use super::*;
 

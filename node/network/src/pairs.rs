@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::Subnet;
-use rialto_protocol::model::place::PairMode;
-use rialto_protocol::view::Pair as Member;
-use rialto_protocol::view::network::Machines;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::Subnet;
+use rialto_data::model::desired_network::Machines;
+use rialto_data::model::desired_network::Pair as Member;
+use rialto_data::model::place::PairMode;
 use serde::{Deserialize, Serialize};
 
 use super::rules::ip_of;

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use rialto_protocol::base::ids::PeerId;
+use rialto_data::base::ids::PeerId;
 
 use super::netlink::{Address, Mac};
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
-use rialto_protocol::base::time::wait_ms;
+use rialto_data::base::time::wait_ms;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 

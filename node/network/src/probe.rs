@@ -29,7 +29,7 @@ mod trace;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use rialto_protocol::base::ids::PeerId;
+use rialto_data::base::ids::PeerId;
 use serde::{Deserialize, Serialize};
 
 pub use diagnosis::{Run, diagnose};

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
+use rialto_data::model::ports::HostPorts;
 use rialto_node_base::background;
-use rialto_protocol::model::ports::HostPorts;
 use tokio::net::UdpSocket;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;

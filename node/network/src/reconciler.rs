@@ -7,14 +7,14 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::PoisonError;
 use std::time::Instant;
 
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::desired_network::Pair;
+use rialto_data::model::desired_network::Tenancy;
+use rialto_data::model::desired_network::{AppNet, Machines};
+use rialto_data::model::ports::HostPorts;
+use rialto_data::model::{Ranges, Subnet};
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_runner::{Name, supervise};
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::ports::HostPorts;
-use rialto_protocol::model::{Ranges, Subnet};
-use rialto_protocol::view::Pair;
-use rialto_protocol::view::network::{AppNet, Machines};
-use rialto_protocol::view::network_tenancy::Tenancy;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -295,7 +295,7 @@ impl Reconciler {
         for (setting, value) in [("ipv4/conf/{}/send_redirects", "0"), ("ipv6/conf/{}/disable_ipv6", "1")] {
             let _ = fs::write(format!("/proc/sys/net/{}", setting.replace("{}", &names.bridge)), value);
         }
-        inner.netlink.address(bridge, subnet.gateway(), rialto_protocol::model::network::SUBNET_BITS as u8).await?;
+        inner.netlink.address(bridge, subnet.gateway(), rialto_data::model::network::SUBNET_BITS as u8).await?;
         let (to, prefix) = range.services();
         // Service addresses are translated before a packet leaves, but the host needs a route to send the packet at
         // all.

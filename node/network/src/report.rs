@@ -6,11 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use rialto_data::api::LinkRow;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::Subnet;
+use rialto_data::model::desired_network::MachineNet;
 use rialto_node_tunnel::table::Path as TunnelPath;
-use rialto_protocol::api::LinkRow;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::Subnet;
-use rialto_protocol::view::network::MachineNet;
 use tokio::time::Instant;
 
 use super::Network;
@@ -296,7 +296,7 @@ impl Network {
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::model::Range;
+    use rialto_data::model::Range;
 
     use super::*;
 

@@ -9,9 +9,9 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use rialto_data::model::Subnet;
 use rialto_node_runner::{Failure, Name, succeeded, supervise};
 use rialto_primitives::Backoff;
-use rialto_protocol::model::Subnet;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

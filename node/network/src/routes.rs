@@ -6,11 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::PoisonError;
 
 use nix::sys::socket::{getsockopt, sockopt};
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::network::{Block, SUBNET_BITS};
-use rialto_protocol::model::place::PairMode;
-use rialto_protocol::model::{Ranges, Subnet};
-use rialto_protocol::view::network::MachineNet;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::desired_network::MachineNet;
+use rialto_data::model::network::{Block, SUBNET_BITS};
+use rialto_data::model::place::PairMode;
+use rialto_data::model::{Ranges, Subnet};
 
 use super::fallback::{Fallback, PROBE_PREFIX};
 use super::netlink::{Address, Route};
@@ -322,7 +322,7 @@ fn towards(at: IpAddr) -> io::Result<UdpSocket> {
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::model::Range;
+    use rialto_data::model::Range;
 
     use super::super::pairs::Pair;
     use super::*;

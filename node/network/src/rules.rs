@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::ports::HostPorts;
-use rialto_protocol::model::{Ranges, Subnet};
-use rialto_protocol::view::network::{AppNet, MachineNet};
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::desired_network::{AppNet, MachineNet};
+use rialto_data::model::ports::HostPorts;
+use rialto_data::model::{Ranges, Subnet};
 
 use super::client_address::{FORWARDED_PORTS, KEEP_CLIENT};
 use super::confinement::{self, Separation};
@@ -296,9 +296,9 @@ pub fn digest(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rialto_protocol::base::ids::ClaimId;
-    use rialto_protocol::model::{PortBinding, Range};
-    use rialto_protocol::view::network::{ServiceNet, TaskNet};
+    use rialto_data::base::ids::ClaimId;
+    use rialto_data::model::desired_network::{ServiceNet, TaskNet};
+    use rialto_data::model::{PortBinding, Range};
 
     fn ip(text: &str) -> Ipv4Addr {
         text.parse().unwrap()

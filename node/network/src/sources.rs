@@ -7,9 +7,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, LazyLock};
 
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::{Range, Ranges, Subnet};
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::app::NAMESPACE;
+use rialto_data::model::{Range, Ranges, Subnet};
 use tokio::sync::watch;
 
 static DEFAULT: LazyLock<Arc<TaskIdentity>> =

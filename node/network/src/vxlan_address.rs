@@ -9,9 +9,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures::future::join_all;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::desired_network::MachineNet;
 use rialto_node_base::background;
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::view::network::MachineNet;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;

@@ -9,11 +9,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, io, thread};
 
+use rialto_data::base::ids::TaskId;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_runner::{Name, succeeded, supervise_thread};
 use rialto_node_task::dir::TaskDir;
 use rialto_node_task::log_file::{self, FRAME_HEAD};
-use rialto_protocol::base::ids::TaskId;
 
 use crate::cursor::{Cursor, Line, NS_PER_MS};
 use crate::wire::{self, Chunk, Resource};

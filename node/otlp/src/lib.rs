@@ -26,12 +26,12 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::{fs, io, thread};
 
 use futures::future::BoxFuture;
+use rialto_data::base::ids::TaskId;
+use rialto_data::forwarding::ForwardingCounts;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_outbound::Client;
 use rialto_node_task::dir::TaskDir;
 use rialto_node_task::forwarding::handover_dir;
-use rialto_operations::forwarding::ForwardingCounts;
-use rialto_protocol::base::ids::TaskId;
 use tokio_util::task::AbortOnDropHandle;
 
 use collector::Collector;

@@ -3,10 +3,10 @@
 use std::io;
 use std::time::Duration;
 
+use rialto_data::forwarding::rejects_lines;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_outbound::Request;
 use rialto_node_runner::{Failure, Name, succeeded, supervise};
-use rialto_operations::forwarding::rejects_lines;
 use rialto_primitives::Backoff;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

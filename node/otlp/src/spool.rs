@@ -11,8 +11,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rialto_data::forwarding::{ForwardingCounts, backlog_to_trim};
 use rialto_node_base::sys::process::wall_ms;
-use rialto_operations::forwarding::{ForwardingCounts, backlog_to_trim};
 use tokio::sync::Notify;
 
 use crate::wire::Chunk;

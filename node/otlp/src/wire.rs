@@ -7,8 +7,8 @@ use std::io::{self, Write};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message;
+use rialto_data::base::ids::TaskId;
 use rialto_node_task::log_file::Stream;
-use rialto_protocol::base::ids::TaskId;
 
 use crate::cursor::Line;
 

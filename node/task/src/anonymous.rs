@@ -12,8 +12,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rialto_protocol::base::ids::TaskId;
-use rialto_protocol::model::volume_scan::anonymous_id;
+use rialto_data::base::ids::TaskId;
+use rialto_data::model::volume_scan::anonymous_id;
 
 use crate::dir::TaskDir;
 use crate::mounts::{Source, alone, clear};

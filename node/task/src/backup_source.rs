@@ -8,9 +8,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use rialto_protocol::model::TaskSpec;
-use rialto_protocol::model::backup_task::BackupTask;
-use rialto_protocol::model::namespace::qualify;
+use rialto_data::model::TaskSpec;
+use rialto_data::model::backup_task::BackupTask;
+use rialto_data::model::namespace::qualify;
 
 use crate::mounts::{Mounted, Source};
 

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rialto_protocol::base::ids::VolumeId;
+use rialto_data::base::ids::VolumeId;
 
 use crate::volumes::VolumeStore;
 
@@ -43,8 +43,8 @@ impl VolumeStore {
 mod tests {
     use std::collections::BTreeSet;
 
-    use rialto_protocol::model::Volume;
-    use rialto_protocol::model::volume_scan::VolumeScan;
+    use rialto_data::model::Volume;
+    use rialto_data::model::volume_scan::VolumeScan;
 
     use super::*;
 

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use rialto_protocol::base::ids::VolumeId;
-use rialto_protocol::model::TaskSpec;
-use rialto_protocol::model::disk_use::cache_id;
-use rialto_protocol::model::namespace::namespace_fault;
+use rialto_data::base::ids::VolumeId;
+use rialto_data::model::TaskSpec;
+use rialto_data::model::disk_use::cache_id;
+use rialto_data::model::namespace::namespace_fault;
 
 use crate::dir::Image;
 use crate::mounts::{Mounted, Source, alone, clear};
@@ -157,7 +157,7 @@ fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::model::access::Role;
+    use rialto_data::model::access::Role;
 
     use super::*;
 

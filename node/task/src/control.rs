@@ -52,7 +52,7 @@ pub enum Request {
     Output {
         after: u64,
     },
-    /// Attaches to the task's streams. After `done`, the connection carries [`rialto_protocol::api::session`] frames.
+    /// Attaches to the task's streams. After `done`, the connection carries [`rialto_data::api::session`] frames.
     Attach,
     /// Requests the task's socket for the Docker API. `done` carries its descriptor as ancillary data.
     DockerSocket,

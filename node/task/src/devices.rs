@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::model::container::DeviceFile;
-use rialto_protocol::model::resources::{GPU_PREFIX, GPUS};
+use rialto_data::model::container::DeviceFile;
+use rialto_data::model::resources::{GPU_PREFIX, GPUS};
 use serde::{Deserialize, Serialize};
 
 /// The device files of one class.

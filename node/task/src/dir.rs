@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 
 use nix::libc;
 use nix::sys::signal::Signal;
+use rialto_data::base::ids::TaskId;
+use rialto_data::model::access::Role;
+use rialto_data::model::health::HealthCheck;
+use rialto_data::model::task::TaskReport;
+use rialto_data::model::{Container, Health, TaskSpec};
 use rialto_node_base::sys::process::Process;
 use rialto_node_base::sys::remove_tree::remove_tree;
-use rialto_protocol::base::ids::TaskId;
-use rialto_protocol::event::TaskReport;
-use rialto_protocol::model::access::Role;
-use rialto_protocol::model::health::HealthCheck;
-use rialto_protocol::model::{Container, Health, TaskSpec};
 use rialto_storage::atomic_file::{self, Durability};
 use rialto_storage::state_file::{self, Integrity};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

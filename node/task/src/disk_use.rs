@@ -5,11 +5,11 @@ use std::fs::{self, DirEntry};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use rialto_data::model::app::NAMESPACE;
+use rialto_data::model::disk_use::{DiskMeasurement, DiskTargets, snapshots_id, written_file_id};
+use rialto_data::model::volume_scan::anonymous_id;
 use rialto_node_base::host::free_bytes;
 use rialto_node_base::sys::tree_size::tree_size;
-use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::disk_use::{DiskMeasurement, DiskTargets, snapshots_id, written_file_id};
-use rialto_protocol::model::volume_scan::anonymous_id;
 
 use crate::anonymous::AnonymousVolumes;
 use crate::block::is_block;
@@ -80,7 +80,7 @@ fn entries(dir: &Path) -> impl Iterator<Item = DirEntry> + use<> {
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::base::ids::{AppId, ClaimId, TaskId, VolumeId};
+    use rialto_data::base::ids::{AppId, ClaimId, TaskId, VolumeId};
 
     use super::*;
 

@@ -7,10 +7,10 @@ use std::fs::File;
 use nix::libc;
 use nix::sched::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 use nix::unistd::Pid;
+use rialto_data::model::options::Tier;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::memory::MemoryMeter;
 use rialto_node_base::sys::process::Pidfd;
-use rialto_protocol::model::options::Tier;
 
 use super::dir::{Plan, TaskDir};
 

@@ -11,9 +11,9 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use rialto_data::base::ids::VolumeId;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::freezer::Freezer;
-use rialto_protocol::base::ids::VolumeId;
 
 use crate::control::{FREEZE_MAX, LINE_BYTES_MAX, Request, Response, line};
 use crate::dir::{Plan, TaskDir, VERSION};

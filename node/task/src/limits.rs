@@ -3,10 +3,10 @@
 use std::fs::File;
 use std::io::{self, Write};
 
+use rialto_data::model::Resources;
+use rialto_data::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::memory::MemoryMeter;
-use rialto_protocol::model::Resources;
-use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 
 use super::dir::Limits;
 

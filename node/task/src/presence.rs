@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
-use rialto_protocol::base::ids::VolumeId;
-use rialto_protocol::model::Volume;
-use rialto_protocol::model::namespace::unqualify;
-use rialto_protocol::model::volume_scan::VolumeScan;
+use rialto_data::base::ids::VolumeId;
+use rialto_data::model::Volume;
+use rialto_data::model::namespace::unqualify;
+use rialto_data::model::volume_scan::VolumeScan;
 use rialto_storage::atomic_file::{self, Durability, sync_parent};
 use rialto_storage::state_file;
 

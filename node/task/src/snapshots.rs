@@ -15,11 +15,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::unistd::syncfs;
+use rialto_data::base::ids::VolumeId;
+use rialto_data::model::snapshots::{Origin, Snapshot};
 use rialto_node_base::reserve;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_base::sys::tree_size::tree_size;
-use rialto_protocol::base::ids::VolumeId;
-use rialto_protocol::model::snapshots::{Origin, Snapshot};
 
 use crate::freeze::Frozen;
 use crate::mounts::{self, Held, clear};

@@ -21,8 +21,8 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::wait::waitpid;
 use nix::unistd::{Pid, pipe2};
+use rialto_data::model::Container;
 use rialto_node_base::sys::process::Pidfd;
-use rialto_protocol::model::Container;
 use serde::{Deserialize, Serialize};
 
 use super::dir::Plan;

@@ -22,11 +22,11 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use rialto_data::base::ids::VolumeId;
+use rialto_data::model::namespace::{cli_for, namespace_fault, unqualify};
+use rialto_data::model::volume::whole_name_fault;
 use rialto_node_base::reserve;
 use rialto_node_base::sys::tree_size::tree_size;
-use rialto_protocol::base::ids::VolumeId;
-use rialto_protocol::model::namespace::{cli_for, namespace_fault, unqualify};
-use rialto_protocol::model::volume::whole_name_fault;
 
 use super::block;
 use super::mounts::clear;
@@ -313,7 +313,7 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let store = VolumeStore::open(data.path()).unwrap();
         let ids = [1, 2, 3].map(|byte| VolumeId([byte; 16]));
-        store.make(ids[0], &rialto_protocol::model::namespace::qualify("team", "shop/data")).unwrap();
+        store.make(ids[0], &rialto_data::model::namespace::qualify("team", "shop/data")).unwrap();
         store.make(ids[1], "shop/data").unwrap();
         assert_eq!(ids.map(|id| store.namespace_of(id)), ["team", "default", "default"]);
     }

@@ -36,8 +36,8 @@ use output::Report;
 pub use output::{Backup, Progress, Saved};
 pub use process::{BoxFuture, Event, Process, Runner};
 use process::{Patience, Running};
-pub use rialto_protocol::model::backup_target::Target;
-use rialto_protocol::model::protection::Retention;
+pub use rialto_data::model::backup_target::Target;
+use rialto_data::model::protection::Retention;
 pub use upload::Upload;
 
 /// The host name in every backup. Retention spares the snapshots that others add to a repository.

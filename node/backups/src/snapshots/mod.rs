@@ -9,6 +9,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use rialto_data::base::ids::VolumeId;
+use rialto_data::model::Volume;
+use rialto_data::model::namespace::unqualify;
+use rialto_data::model::snapshots::{Origin, SNAPSHOTS_MAX, Snapshot};
 use rialto_node_base::pool::Pool;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_block::{Copies, MountedSnapshot};
@@ -16,10 +20,6 @@ pub use rialto_node_task::snapshots::Progress;
 use rialto_node_task::snapshots::{SnapshotReader, no_room, no_such_snapshot};
 use rialto_node_task::transfer::on_thread;
 use rialto_node_task::volumes::{DATA, VolumeStore};
-use rialto_protocol::base::ids::VolumeId;
-use rialto_protocol::model::Volume;
-use rialto_protocol::model::namespace::unqualify;
-use rialto_protocol::model::snapshots::{Origin, SNAPSHOTS_MAX, Snapshot};
 use tokio::sync::{Mutex as Turn, Notify};
 
 /// The number of plain volumes that are copied at once. More would lengthen each other's pauses.

@@ -2,8 +2,8 @@
 
 use std::io;
 
+use rialto_data::base::codec;
 use rialto_node_process::launch;
-use rialto_protocol::base::codec;
 use serde::Serialize;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;

@@ -6,11 +6,11 @@ use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use rialto_data::model::copies::Fault;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::Pidfd;
 use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_node_process::launch::{self, LAST_WORDS_MAX};
-use rialto_protocol::model::copies::Fault;
 use tokio::process::Child;
 use tracing::warn;
 

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use rialto_data::base::codec;
+use rialto_data::model::copies::{CopyOrder, CopyReport, Fault, Intent, Role};
+use rialto_data::model::register::{Operation, RegisterReply, RegisterRequest};
 use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_process::launch::Program;
 use rialto_node_runner::{failed, joined, succeeded};
 use rialto_primitives::Backoff;
-use rialto_protocol::base::codec;
-use rialto_protocol::model::copies::{CopyOrder, CopyReport, Fault, Intent, Role};
-use rialto_protocol::model::register::{Operation, RegisterReply, RegisterRequest};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};

@@ -7,13 +7,13 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use rialto_data::base::ids::PeerId;
+use rialto_data::base::time::Now;
+use rialto_data::model::copies::{CopyOrder, CopyReport, Fault, Intent, Role};
+use rialto_data::model::register::RegisterRequest;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_mirror::store::{Handle, Store};
 use rialto_node_mirror::{Failure, Input, LinkId, Mirror, Output, Reply, Request, SyncJob};
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::base::time::Now;
-use rialto_protocol::model::copies::{CopyOrder, CopyReport, Fault, Intent, Role};
-use rialto_protocol::model::register::RegisterRequest;
 
 use super::link::Link;
 use super::memory::Memory;

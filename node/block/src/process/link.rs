@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, sendmsg};
-use rialto_protocol::base::time::wait_ms;
+use rialto_data::base::time::wait_ms;
 use rustls::Connection;
 
 use crate::lock;

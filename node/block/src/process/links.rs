@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rialto_data::base::ids::PeerId;
+use rialto_data::model::copies::Member;
 use rialto_node_mirror::{Frame, Input};
-use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::copies::Member;
 use tracing::info;
 
 use super::identity::{Fingerprint, Identity};

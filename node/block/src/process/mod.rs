@@ -36,10 +36,10 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Arc;
 
+use rialto_data::base::ids::PeerId;
 use rialto_node_base::identity::random;
 use rialto_node_mirror::store::{self, Store};
 use rialto_node_process::inside::{detach, exit};
-use rialto_protocol::base::ids::PeerId;
 
 use crate::control::{EXIT_FULL, EXIT_MISSING};
 use crate::disk::FileDisk;

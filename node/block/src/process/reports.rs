@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rialto_protocol::model::copies::{Contact, CopyReport};
+use rialto_data::model::copies::{Contact, CopyReport};
 
 use super::identity::Fingerprint;
 
@@ -80,7 +80,7 @@ fn have_amounts_moved(old: &CopyReport, new: &CopyReport) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::base::ids::PeerId;
+    use rialto_data::base::ids::PeerId;
 
     use super::*;
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use rialto_data::base::codec;
 use rialto_node_mirror::Input;
 use rialto_node_process::launch::Program;
-use rialto_protocol::base::codec;
 use tracing::warn;
 
 use super::{Driver, spawn};

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use rialto_protocol::model::copies::{Fault, Role};
+use rialto_data::model::copies::{Fault, Role};
 
 use super::{Driver, exit};
 use crate::control::EXIT_MISSING;

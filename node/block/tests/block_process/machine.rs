@@ -12,12 +12,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use nix::libc;
+use rialto_data::base::ids::{PeerId, VolumeId};
+use rialto_data::model::copies::{CopyOrder, CopyReport, Intent, Member};
+use rialto_data::model::register::{Register, RegisterReply, RegisterRequest};
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::Pidfd;
 use rialto_node_block::{Copies, Daemon, Settings, end_orphans};
-use rialto_protocol::base::ids::{PeerId, VolumeId};
-use rialto_protocol::model::copies::{CopyOrder, CopyReport, Intent, Member};
-use rialto_protocol::model::register::{Register, RegisterReply, RegisterRequest};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 

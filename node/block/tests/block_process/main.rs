@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{SigHandler, Signal, signal};
+use rialto_data::model::copies::{Fault, Intent, Role};
 use rialto_node_runner::{Name, inject_panic, statuses};
-use rialto_protocol::model::copies::{Fault, Intent, Role};
 
 use machine::{Cluster, SIZE, VOLUME};
 

@@ -3,10 +3,10 @@
 use std::io;
 
 use futures::future::{BoxFuture, try_join_all};
+use rialto_data::base::ids::{ClaimId, VolumeId};
+use rialto_data::model::TaskSpec;
+use rialto_data::model::namespace::unqualify;
 use rialto_node_base::pool::Permit;
-use rialto_protocol::base::ids::{ClaimId, VolumeId};
-use rialto_protocol::model::TaskSpec;
-use rialto_protocol::model::namespace::unqualify;
 
 use super::sessions::Sessions;
 use super::supervisor::Supervisor;

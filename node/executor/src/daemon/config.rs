@@ -40,7 +40,7 @@ pub struct Config {
 /// Host resources that tasks may use in addition to the defaults.
 #[derive(Clone, Default)]
 pub struct HostResources {
-    /// The host access that this machine allows; see [`rialto_protocol::model::Machine::allows`].
+    /// The host access that this machine allows; see [`rialto_data::model::Machine::allows`].
     pub allows: Vec<String>,
     /// The devices of this machine, by class name.
     pub devices: BTreeMap<String, DeviceClass>,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rialto_protocol::base::ids::ClaimId;
+use rialto_data::base::ids::ClaimId;
 use tokio::sync::watch;
 
 /// The deadline of each leased task, in milliseconds of the boot-time clock. It has at most one entry per claim on this

@@ -11,12 +11,12 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+use rialto_data::model::TaskSpec;
+use rialto_data::model::access::Role;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_task::control::{Request, line};
 use rialto_node_task::dir::{Plan, TaskDir, Workload};
 use rialto_node_task::mounts::{Mounted, Source};
-use rialto_protocol::model::TaskSpec;
-use rialto_protocol::model::access::Role;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 

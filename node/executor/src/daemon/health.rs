@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_data::api::session::{Decoder, Exec, Frame, Open};
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::Health;
+use rialto_data::model::health::{HealthCheck, HealthTest};
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_task::dir::{Image, Plan};
 use rialto_node_task::freeze::was_frozen_since;
-use rialto_protocol::api::session::{Decoder, Exec, Frame, Open};
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::Health;
-use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;

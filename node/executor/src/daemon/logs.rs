@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use futures::Stream as AsyncStream;
+use rialto_data::base::ids::ClaimId;
 use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_logs::{Archive, Retention};
 use rialto_node_task::control::{Request, Response};
 use rialto_node_task::dir::TaskDir;
 use rialto_node_task::log_file::{is_empty, read, tail};
-use rialto_protocol::base::ids::ClaimId;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 

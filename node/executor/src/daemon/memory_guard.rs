@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use nix::libc;
+use rialto_data::base::ids::ClaimId;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::sys::memory::{Headroom, MemoryMeter};
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_runner::{Failure, Name, succeeded, supervise_thread};
 use rialto_node_task::eviction;
-use rialto_protocol::base::ids::ClaimId;
 use tokio::sync::Notify;
 use tracing::{info, warn};
 

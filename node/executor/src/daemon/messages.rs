@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::event::TaskReport;
-use rialto_protocol::model::TaskSpec;
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::TaskSpec;
+use rialto_data::model::task::TaskReport;
 
 /// The failure reason for a task that this machine never started.
 pub(super) const NO_CONTAINER: &str = "this machine has no container for the task";

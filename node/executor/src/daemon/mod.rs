@@ -56,10 +56,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::{Resources, TaskSpec};
 use rialto_node_images::{Fetch, Images};
 use rialto_node_task::dir::Limits;
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::{Resources, TaskSpec};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 

@@ -11,13 +11,13 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::attachment::HOST_GATEWAY;
+use rialto_data::model::host_namespace::HostNamespace;
+use rialto_data::model::names::{host_name, is_host_name};
+use rialto_data::model::{Subnet, TaskSpec};
 use rialto_node_task::dir::Plan;
 use rialto_node_task::mounts::NAME_FILES;
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::attachment::HOST_GATEWAY;
-use rialto_protocol::model::host_namespace::HostNamespace;
-use rialto_protocol::model::names::{host_name, is_host_name};
-use rialto_protocol::model::{Subnet, TaskSpec};
 use tracing::warn;
 
 use super::sessions::Sessions;
@@ -188,7 +188,7 @@ mod tests {
 
     fn spec(settings: &str, address: Option<Ipv4Addr>) -> TaskSpec {
         let text = format!("services: {{web: {{image: a, {settings}}}}}");
-        let service = rialto_protocol::compose::parse(&text, "compose.yaml").unwrap().spec.services.remove("web");
+        let service = rialto_compose::parse(&text, "compose.yaml").unwrap().spec.services.remove("web");
         let mut spec = TaskSpec { container: service.unwrap().container, address, ..TaskSpec::default() };
         spec.task.app.name = "shop".into();
         spec

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use futures::StreamExt;
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::task::TaskReport;
+use rialto_data::model::{Health, TaskSpec};
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_runner::{Failure, Name, succeeded, supervise};
 use rialto_primitives::parse_duration_ms;
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::event::TaskReport;
-use rialto_protocol::model::{Health, TaskSpec};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::time::{DelayQueue, delay_queue::Key};

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::{Ranges, Subnet};
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::{Ranges, Subnet};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -48,7 +48,7 @@ fn may_be_proxy(remote: IpAddr, ranges: Option<Ranges>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use rialto_protocol::model::Range;
+    use rialto_data::model::Range;
 
     use super::*;
 

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::Health;
 use rialto_node_base::sys::process::{Process, wall_ms};
 use rialto_node_task::dir::{Image, Plan};
 use rialto_primitives::Backoff;
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::Health;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

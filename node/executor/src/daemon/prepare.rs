@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::TaskSpec;
 use rialto_node_images::Lease;
 use rialto_node_task::{mounts, userns};
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::TaskSpec;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 

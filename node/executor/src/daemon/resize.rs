@@ -5,8 +5,8 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use rialto_data::base::ids::ClaimId;
 use rialto_node_task::dir::Limits;
-use rialto_protocol::base::ids::ClaimId;
 use tokio::sync::watch;
 use tracing::warn;
 

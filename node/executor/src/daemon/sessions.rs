@@ -10,13 +10,13 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Arc, LazyLock};
 
+use rialto_data::base::ids::{ClaimId, TaskId, VolumeId};
 use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_base::pool::Pool;
 use rialto_node_network::namespace::Namespace;
 use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::control::CHECK_FLAG;
 use rialto_node_task::volumes::{SNAPSHOT_FLAG, VOLUME_FLAG, VolumeStore};
-use rialto_protocol::base::ids::{ClaimId, TaskId, VolumeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, oneshot};

@@ -9,12 +9,12 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use rialto_data::model::TaskSpec;
+use rialto_data::model::shipped::{ROOT, ShippedMount, WritableCopy};
 use rialto_node_base::sys::sparse;
 use rialto_node_images::Images;
 use rialto_node_task::dir::{SHIPPED_PREFIX, TaskDir};
 use rialto_node_task::mounts::{Mounted, Source, clear, set_metadata};
-use rialto_protocol::model::TaskSpec;
-use rialto_protocol::model::shipped::{ROOT, ShippedMount, WritableCopy};
 
 use super::written_file::{Version, hash};
 

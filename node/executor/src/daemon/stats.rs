@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use rialto_data::base::ids::ClaimId;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_task::dir::TaskDir;
-use rialto_protocol::base::ids::ClaimId;
 
 use super::task_table::Phase;
 use crate::daemon::supervisor::Supervisor;

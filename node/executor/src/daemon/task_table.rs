@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::event::TaskReport;
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::task::TaskReport;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -8,10 +8,10 @@ use std::io;
 use std::os::unix::net::UnixListener;
 use std::sync::{Mutex, PoisonError};
 
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::TaskSpec;
 use rialto_node_task::dir::{API_SOCKET, Plan, Workload};
 use rialto_node_task::mounts::{Mounted, Source};
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::TaskSpec;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;

@@ -14,11 +14,11 @@ use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2, readlink
 use nix::sys::stat::{Mode, fchmod, futimens, mkdirat, umask};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, fchownat, linkat, mkfifoat, symlinkat, unlinkat};
+use rialto_data::api::ErrorCode;
+use rialto_data::api::session::{FRAME_BYTES_MAX, Failed, Frame};
 use rialto_node_base::sys::{sparse, xattr};
 use rialto_node_images::tar_entries::{self, TarEntry};
 use rialto_node_images::tar_sparse::SparseMap;
-use rialto_protocol::api::ErrorCode;
-use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame};
 use tar::{Builder, EntryType, Header};
 
 use super::frames::{Connection, Received};

@@ -11,10 +11,10 @@ use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, fchown, pipe2};
+use rialto_data::api::ErrorCode;
+use rialto_data::api::session::{Exec, FRAME_BYTES_MAX, Failed, Frame};
 use rialto_node_base::sys::process::Pidfd;
 use rialto_node_task::passwd;
-use rialto_protocol::api::ErrorCode;
-use rialto_protocol::api::session::{Exec, FRAME_BYTES_MAX, Failed, Frame};
 
 use super::frames::{Connection, Received};
 use super::join::{self, Program};

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 
-use rialto_protocol::api::session::{Decoder, FRAME_BYTES_MAX, Frame};
+use rialto_data::api::session::{Decoder, FRAME_BYTES_MAX, Frame};
 
 /// Sends and receives frames with blocking I/O. A slow client therefore slows the writing process, and no output piles
 /// up.

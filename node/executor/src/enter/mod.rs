@@ -1,7 +1,7 @@
 //! The `rialtod enter TASK_DIR` process, which serves one exec or copy session.
 //!
 //! The daemon starts one such single-threaded process per session, so the daemon's own process stays out of the
-//! container. Descriptor 0 is the client's connection and carries [`rialto_protocol::api::session`] frames. The proxies in
+//! container. Descriptor 0 is the client's connection and carries [`rialto_data::api::session`] frames. The proxies in
 //! between only forward bytes.
 //!
 //! | Module | Purpose |
@@ -32,14 +32,14 @@ use std::process::exit;
 
 use nix::libc;
 use nix::unistd::setsid;
+use rialto_data::api::ErrorCode;
+use rialto_data::api::session::{Failed, Frame, Open};
 use rialto_node_base::sys::process::{Pidfd, boot_id};
 use rialto_node_task::control::CHECK_FLAG;
 use rialto_node_task::dir::{Plan, ShimInfo, TaskDir};
 use rialto_node_task::passwd::User;
 use rialto_node_task::userns;
 use rialto_node_task::volumes::{SNAPSHOT_FLAG, VOLUME_FLAG};
-use rialto_protocol::api::ErrorCode;
-use rialto_protocol::api::session::{Failed, Frame, Open};
 
 use copy::Owners;
 use frames::Connection;

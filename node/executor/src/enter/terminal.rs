@@ -10,7 +10,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use nix::libc;
 use nix::sys::stat::fstat;
 use nix::sys::statfs::fstatfs;
-use rialto_protocol::api::session::Size;
+use rialto_data::api::session::Size;
 
 /// The inode number of `ptmx` in a devpts instance.
 const PTMX_INODE: u64 = 2;

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::unistd::syncfs;
+use rialto_data::api::ErrorCode;
+use rialto_data::api::session::{Failed, Frame, Open};
 use rialto_node_base::sys::tree_size::tree_size;
 use rialto_node_task::volumes::{DATA, RESTORING, lock_restore};
 use rialto_node_task::{mounts, presence};
-use rialto_protocol::api::ErrorCode;
-use rialto_protocol::api::session::{Failed, Frame, Open};
 
 use super::copy::{self, Owners};
 use super::frames::Connection;

@@ -8,8 +8,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use rialto_protocol::model::Container;
-use rialto_protocol::model::host_namespace::HostNamespace;
+use rialto_data::model::Container;
+use rialto_data::model::host_namespace::HostNamespace;
 
 const POLICY: &str = "/sys/kernel/security/apparmor";
 const ATTRIBUTES: &str = "/proc/thread-self/attr/apparmor";

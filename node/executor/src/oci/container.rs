@@ -13,6 +13,8 @@ use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::oci_spec::OciSpecError;
 use libcontainer::oci_spec::runtime as oci;
 use libcontainer::syscall::syscall::SyscallType;
+use rialto_data::model::container::Seccomp;
+use rialto_data::model::host_namespace::HostNamespace;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::Pidfd;
 use rialto_node_task::dir::{Plan, TaskDir};
@@ -20,8 +22,6 @@ use rialto_node_task::limits::{PERIOD_US, cpu_quota_us, cpu_shares, cpu_weight};
 use rialto_node_task::mounts::PreparedMounts;
 use rialto_node_task::passwd::User;
 use rialto_node_task::userns::Users;
-use rialto_protocol::model::container::Seccomp;
-use rialto_protocol::model::host_namespace::HostNamespace;
 
 use super::compiled_profile::Filters;
 use super::hook_output::HookOutput;

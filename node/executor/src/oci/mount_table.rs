@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use libcontainer::oci_spec::runtime as oci;
+use rialto_data::model::host_namespace::HostNamespace;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_task::dir::Plan;
 use rialto_node_task::mounts::{Mounted, PreparedMounts};
 use rialto_node_task::userns::Users;
-use rialto_protocol::model::host_namespace::HostNamespace;
 
 use super::container::ContainerError;
 use super::{cdi, early_mounts, prepared_mounts, spec};

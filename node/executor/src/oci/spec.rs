@@ -10,11 +10,11 @@ use libcontainer::oci_spec::OciSpecError;
 use libcontainer::oci_spec::runtime as oci;
 use nix::errno::Errno;
 use nix::sys::stat::{major, minor};
+use rialto_data::model::Container;
+use rialto_data::model::container::{CAPABILITIES, DeviceFile, Seccomp};
+use rialto_data::model::host_namespace::HostNamespace;
 use rialto_node_base::sys::process::mask;
 use rialto_node_task::userns;
-use rialto_protocol::model::Container;
-use rialto_protocol::model::container::{CAPABILITIES, DeviceFile, Seccomp};
-use rialto_protocol::model::host_namespace::HostNamespace;
 
 use super::container::ContainerError;
 use super::docker_seccomp;

@@ -12,8 +12,8 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc;
+use rialto_data::api::session::{Decoder, Frame, Open, Size};
 use rialto_node_task::log_file::Stream;
-use rialto_protocol::api::session::{Decoder, Frame, Open, Size};
 
 /// The most output to buffer for a slow client.
 const OUT_BYTES_MAX: usize = 1 << 20;

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::unistd::{Pid, pipe2};
+use rialto_data::model::host_namespace::HostNamespace;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::{OOM_SCORE, Pidfd, Process, wall_ms};
 use rialto_node_base::sys::{delegation, spare};
@@ -17,7 +18,6 @@ use rialto_node_task::mounts::{self, PreparedMounts};
 use rialto_node_task::passwd::User;
 use rialto_node_task::start_gate::Gate;
 use rialto_node_task::userns::{self, Users};
-use rialto_protocol::model::host_namespace::HostNamespace;
 
 use super::attach::AttachedClients;
 use super::control_server::ControlServer;

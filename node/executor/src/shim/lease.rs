@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+use rialto_data::model::lease::{kill_at, term_at};
 use rialto_node_base::sys::process::boot_ms;
 use rialto_node_task::dir::Lease;
-use rialto_protocol::lease::{kill_at, term_at};
 
 /// The action that the lease requires now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl LeaseTimer {
 mod tests {
     use super::*;
     use nix::poll::{PollFd, PollFlags, poll};
-    use rialto_protocol::lease::KILL_MS;
+    use rialto_data::model::lease::KILL_MS;
 
     fn waits(lease_timer: &LeaseTimer, ms: u16) -> bool {
         let mut fds = [PollFd::new(lease_timer.fd(), PollFlags::POLLIN)];

@@ -50,8 +50,8 @@ use rialto_node_task::{eviction, mounts, passwd, userns};
 use crate::oci::container::Process as FirstProcess;
 use control_server::ControlServer;
 use launch::Launcher;
-use rialto_protocol::model::Container;
-use rialto_protocol::model::host_namespace::HostNamespace;
+use rialto_data::model::Container;
+use rialto_data::model::host_namespace::HostNamespace;
 use short_table::ShortTable;
 
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use nix::mount::{MntFlags, umount2};
+use rialto_data::model::sidecar::PreStartStep;
 use rialto_node_task::dir::{Image, Plan};
 use rialto_node_task::eviction;
-use rialto_protocol::model::sidecar::PreStartStep;
 
 use super::launch::Launcher;
 use super::remove_cgroup;

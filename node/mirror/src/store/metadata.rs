@@ -5,7 +5,7 @@
 //!
 //! A slot holds [`MAGIC`], three little-endian `u32` (the CRC32 of the rest, the format and the body's length) and a CBOR body.
 
-use rialto_protocol::base::codec;
+use rialto_data::base::codec;
 use serde::{Deserialize, Serialize};
 
 use super::blocks::{decode_sums, encode_sums, is_zero};

@@ -16,7 +16,7 @@ mod saved;
 mod snapshots;
 
 pub use fixedbitset::FixedBitSet;
-use rialto_protocol::model::copies::BlockSnapshot;
+use rialto_data::model::copies::BlockSnapshot;
 use serde::{Deserialize, Serialize};
 
 use bitmap::Bitmap;

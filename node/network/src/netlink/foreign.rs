@@ -5,7 +5,7 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use futures::TryStreamExt;
-use rialto_protocol::model::network::Block;
+use rialto_data::model::network::Block;
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteProtocol};
 

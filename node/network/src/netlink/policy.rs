@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 
 use futures::TryStreamExt;
 use nix::libc;
-use rialto_protocol::model::Subnet;
-use rialto_protocol::model::network::SUBNET_BITS;
+use rialto_data::model::Subnet;
+use rialto_data::model::network::SUBNET_BITS;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute};
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::api::{FirewallCure, ProbeCheck};
+use rialto_data::api::{FirewallCure, ProbeCheck};
 
 use super::cure::{Firewall, LEGACY, Need};
 use super::plan::{Attempt, Kind};

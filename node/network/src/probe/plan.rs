@@ -5,10 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::{Range as Span, RangeInclusive};
 use std::time::Duration;
 
-use rialto_protocol::base::ids::{ClaimId, PeerId};
-use rialto_protocol::base::time::wait_ms;
-use rialto_protocol::model::{Range, Subnet};
-use rialto_protocol::view::network::{AppNet, ServiceNet, TaskNet};
+use rialto_data::base::ids::{ClaimId, PeerId};
+use rialto_data::base::time::wait_ms;
+use rialto_data::model::desired_network::{AppNet, ServiceNet, TaskNet};
+use rialto_data::model::{Range, Subnet};
 use serde::{Deserialize, Serialize};
 
 use super::{Member, PathTo};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use rialto_protocol::model::ports::HostPorts;
-use rialto_protocol::view::network::AppNet;
+use rialto_data::model::desired_network::AppNet;
+use rialto_data::model::ports::HostPorts;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
-use rialto_protocol::model::container::DeviceFile;
+use rialto_data::model::container::DeviceFile;
 use serde::{Deserialize, Serialize};
 
 use crate::dir::{Image, Plan};

@@ -5,9 +5,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rialto_protocol::model::constraint::GPU_MODEL;
-use rialto_protocol::model::gpus::GPU_UUID;
-use rialto_protocol::model::resources::{GPU_PREFIX, GPUS_MAX};
+use rialto_data::model::constraint::GPU_MODEL;
+use rialto_data::model::gpus::GPU_UUID;
+use rialto_data::model::resources::{GPU_PREFIX, GPUS_MAX};
 
 use super::Registry;
 use crate::dir::Plan;

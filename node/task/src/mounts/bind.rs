@@ -13,8 +13,8 @@ use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::libc;
 use nix::sys::stat::{Mode, mkdirat};
-use rialto_protocol::model::container::unallowed;
-use rialto_protocol::model::volume::Bind;
+use rialto_data::model::container::unallowed;
+use rialto_data::model::volume::Bind;
 
 use super::{Mounted, Source, detached};
 use crate::userns::{Remap, Users, to_root};

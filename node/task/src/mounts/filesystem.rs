@@ -10,7 +10,7 @@ use nix::libc;
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, setns};
 use nix::unistd::{Gid, Uid, getgroups, setfsgid, setfsuid};
-use rialto_protocol::model::filesystem::Filesystem;
+use rialto_data::model::filesystem::Filesystem;
 
 use super::subpath;
 use crate::passwd::User;

@@ -27,12 +27,12 @@ use std::os::unix::fs::{OpenOptionsExt, chown};
 use std::path::{Component, Path, PathBuf};
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use rialto_protocol::model::Mounts;
-use rialto_protocol::model::TaskSpec;
-use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::namespace::unqualify;
-use rialto_protocol::model::volume::{Content, FileMount, VolumeMount};
-use rialto_protocol::steward::array::anonymous_owner;
+use rialto_data::model::Mounts;
+use rialto_data::model::TaskSpec;
+use rialto_data::model::app::NAMESPACE;
+use rialto_data::model::namespace::unqualify;
+use rialto_data::model::slot::anonymous_owner;
+use rialto_data::model::volume::{Content, FileMount, VolumeMount};
 use serde::{Deserialize, Serialize};
 
 use super::anonymous::AnonymousVolumes;
@@ -133,7 +133,7 @@ pub fn find(
             let same = |mounted: &Mounted| clean(&mounted.at) == clean(path);
             if !found.iter().any(same)
                 && !task.container.mounts_at(path)
-                && rialto_protocol::model::container::path_fault(path).is_none()
+                && rialto_data::model::container::path_fault(path).is_none()
             {
                 let from = anonymous(path, found.len())?;
                 let at = path.clone();

@@ -1,7 +1,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use rialto_protocol::model::disk_use::DiskTargets;
+use rialto_data::model::disk_use::DiskTargets;
 use rialto_test_support::poll;
 use tempfile::TempDir;
 

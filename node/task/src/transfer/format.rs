@@ -101,7 +101,7 @@ pub struct Batch {
 
 impl Batch {
     pub fn push(&mut self, step: &Step) {
-        let encoded = rialto_protocol::wire::encode(step);
+        let encoded = rialto_data::wire::encode(step);
         self.steps.extend_from_slice(&(encoded.len() as u32).to_be_bytes());
         self.steps.extend_from_slice(&encoded);
     }
@@ -114,7 +114,7 @@ pub fn next_step(steps: &mut &[u8]) -> std::io::Result<Step> {
         .and_then(|(length, rest)| rest.split_at_checked(u32::from_be_bytes(*length) as usize));
     let (encoded, rest) = parts.ok_or_else(|| malformed("a step is incomplete"))?;
     *steps = rest;
-    rialto_protocol::wire::decode(encoded).map_err(|error| malformed(&error.to_string()))
+    rialto_data::wire::decode(encoded).map_err(|error| malformed(&error.to_string()))
 }
 
 pub fn malformed(what: &str) -> std::io::Error {

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use nix::fcntl::Flock;
-use rialto_protocol::base::ids::VolumeId;
+use rialto_data::base::ids::VolumeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 

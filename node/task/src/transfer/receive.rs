@@ -13,7 +13,7 @@ use nix::libc;
 use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::sys::statvfs::fstatvfs;
 use nix::unistd::syncfs;
-use rialto_protocol::base::ids::VolumeId;
+use rialto_data::base::ids::VolumeId;
 use serde_bytes::ByteBuf;
 use tokio::sync::mpsc;
 

@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
+use rialto_data::base::ids::ClaimId;
 use rialto_node_task::dir::{Exit, TaskDir};
-use rialto_protocol::base::ids::ClaimId;
 use serde::de::IgnoredAny;
 use tokio::time::Instant;
 use tracing::warn;

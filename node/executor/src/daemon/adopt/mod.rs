@@ -15,14 +15,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::Health;
+use rialto_data::model::task::TaskReport;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::{Pidfd, Process, boot_id, wall_ms};
 use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_node_task::dir::{Exit, TaskDir, VERSION};
 use rialto_node_task::eviction;
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::event::TaskReport;
-use rialto_protocol::model::Health;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};

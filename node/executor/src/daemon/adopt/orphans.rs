@@ -14,12 +14,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::libc;
+use rialto_data::base::ids::PeerId;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::delegation::PEERS;
 use rialto_node_base::sys::process::{Pidfd, Process, parent};
 use rialto_node_base::sys::spare;
 use rialto_node_network::{Network, Overlay, Settings};
-use rialto_protocol::base::ids::PeerId;
 use tracing::warn;
 
 use super::clear_cgroup;

@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, OnceLock};
 
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::TaskSpec;
 use rialto_node_logs::Archive;
 use rialto_node_task::control::Request;
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::TaskSpec;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep};
 

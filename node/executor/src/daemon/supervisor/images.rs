@@ -1,9 +1,9 @@
 //! Obtains the images of a task and of its `pre_start` steps.
 
+use rialto_data::model::app::NAMESPACE;
+use rialto_data::model::{PullPolicy, TaskSpec};
 use rialto_node_images::Lease;
 use rialto_node_task::dir::Image;
-use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::{PullPolicy, TaskSpec};
 
 use super::Supervisor;
 

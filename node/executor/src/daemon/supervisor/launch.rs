@@ -8,6 +8,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures::future::OptionFuture;
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::{Guard, Subnet, TaskSpec, port_variable};
 use rialto_node_images::Lease;
 use rialto_node_network::namespace::Namespace;
 use rialto_node_task::caches::Caches;
@@ -15,8 +17,6 @@ use rialto_node_task::dir::{Image, Lease as TaskLease, Limits, Plan, VERSION};
 use rialto_node_task::fork_request::ForkRequest;
 use rialto_node_task::start_gate::Opener;
 use rialto_node_task::{devices, mounts, userns};
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::{Guard, Subnet, TaskSpec, port_variable};
 use tokio::time::Instant;
 
 use super::{SECCOMP_CACHE, SecretFiles, Supervisor, TaskImages};
@@ -159,7 +159,7 @@ impl Supervisor {
             _ if spec.container.network.disabled => return None,
             Some(address) => etcd.set_ip(Subnet::of(address).gateway().into()),
             // Without an address of its own, a task would be served as the namespace `default`.
-            None if spec.task.app.namespace != rialto_protocol::model::app::NAMESPACE => return None,
+            None if spec.task.app.namespace != rialto_data::model::app::NAMESPACE => return None,
             None if etcd.ip().is_unspecified() => etcd.set_ip(Ipv4Addr::LOCALHOST.into()),
             None => {}
         }

@@ -2,9 +2,9 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::TaskSpec;
 use rialto_node_network::namespace::Namespace;
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::TaskSpec;
 
 use super::Supervisor;
 
