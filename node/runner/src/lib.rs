@@ -11,7 +11,8 @@
 //!
 //! # Invariants
 //!
-//! - The daemon starts no endless loop outside this crate, except a listener. `tests/loops.rs` enforces that.
+//! - The daemon starts no endless loop outside this crate, except listeners and the few whose state cannot be rebuilt.
+//!   `tests/loops.rs` enforces that.
 //! - A worker can be dropped at any `await`. It rebuilds its state when it restarts, and owns the tasks that it starts.
 //! - The runner has no timer of its own, so a worker that waits for a change costs an idle peer nothing.
 
