@@ -32,7 +32,7 @@ const USAGE: u8 = 2;
 /// Exit code for a data directory that needs an operator's attention. The systemd unit does not restart after it.
 const NEEDS_OPERATOR: u8 = 3;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let mut args = std::env::args_os();
     // The name decides first, because both programs have a command `foresee`.
     if args.next().is_some_and(|name| !is_daemon(Path::new(&name))) {
