@@ -24,6 +24,11 @@
 //! - [`voters`] and `unresponsive`: the choice of voters.
 //! - [`wire`] and `cbor`: messages and their encoding.
 //! - [`injected_bug`]: deliberate bugs that test the simulator.
+//!
+//! # Invariants
+//!
+//! - A replica acknowledges nothing before it is on disk, and a lease expires only through a log entry.
+//! - Every version applies a log entry to the same bytes. A new rule for clients belongs in the API, before the log.
 
 mod cbor;
 pub mod consensus;

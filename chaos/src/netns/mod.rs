@@ -19,6 +19,10 @@
 //!
 //! Without root, [`Lab::on_loopback`] gives each peer an address in 127.0.0.0/8 and the null executor. Such a lab has
 //! no network faults and no containers.
+//!
+//! # Invariants
+//!
+//! - The next lab removes the resources of a killed one.
 
 mod allocation;
 mod binaries;

@@ -10,6 +10,11 @@
 //! - `spaces` and `slots`: handles to the key space of a namespace, and the limits on its clients.
 //! - `driver`: the replica's task.
 //! - `log`: the Raft log, stored in redb.
+//!
+//! # Invariants
+//!
+//! - Each namespace has its own store. A client gets a `Group` handle that is bound to one, and reads it with
+//!   `look_at_store`.
 
 mod driver;
 pub mod etcd;

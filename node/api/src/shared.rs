@@ -1,4 +1,9 @@
 //! The handlers' access to the brain, confined to the caller's namespace.
+//!
+//! # Invariants
+//!
+//! - Handlers reach the brain through this module, which confines them to the caller's namespace. Stored names are
+//!   qualified, and never shown to users. Those of `default` are plain.
 
 use std::sync::Arc;
 

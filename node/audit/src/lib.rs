@@ -2,6 +2,10 @@
 //!
 //! A file has one entry per line, in JSON. A later line with the same ID replaces an earlier one. Only the process that
 //! began a file adds entries to it, so a line that a crash has torn is the last of its file. All methods block.
+//!
+//! # Invariants
+//!
+//! - A file only grows, only the process that began it adds entries, and every copy is a prefix of it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};

@@ -1,4 +1,9 @@
 //! A semaphore that gives each namespace a fair part, by the rule of [`rialto_data::model::pool::room`].
+//!
+//! # Invariants
+//!
+//! - Capacity that namespaces share is a `Pool`. A peer refuses a namespace's changes before other peers would reject
+//!   its records.
 
 use std::collections::BTreeMap;
 use std::pin::pin;

@@ -8,6 +8,11 @@
 //! | [`disk`] | `rialtod volume` | The files of the store |
 //! | `control`, `greeting` | Both | The protocol between the two, and the first bytes on the network |
 //! | `layout`, `tasks` | Both | A copy's directory, and the tasks that use its volume |
+//!
+//! # Invariants
+//!
+//! - A copy's process outlives upgrades, so `rialtod volume` and version 1 of its control protocol are stable. It
+//!   touches its own mount only from threads without `/dev/fuse`, which keeps it killable.
 
 mod control;
 mod copies;

@@ -40,6 +40,10 @@
 //! | `images/` | The image store |
 //! | `etc/` | The copy of the host's `/etc` for tasks of the image `host` |
 //! | `bench/` | An empty mount point for each shim's private staging directory |
+//!
+//! # Invariants
+//!
+//! - The daemon never creates a container, because libcontainer forks and changes the working directory.
 
 mod daemon;
 mod enter;

@@ -1,6 +1,11 @@
 //! Names the builds of a tag, and copies them from other machines.
 //!
 //! A peer stores the newest build of a tag under the tag, and the earlier ones as `TAG@DIGEST`.
+//!
+//! # Invariants
+//!
+//! - A peer never overwrites a build: the one that loses its tag stays as `TAG@DIGEST`. `view/image_builds.rs` decides
+//!   which machines store a build, and `view/image_uses.rs` which builds stay.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -8,6 +8,11 @@
 //! | `archive` | Stores logs, and keeps them within their time and their budget |
 //! | `lines` | Selects lines from the consecutive blocks of one log |
 //! | `search` | Reads the archive and the tasks' directories |
+//!
+//! # Invariants
+//!
+//! - Output is archived before its file is deleted, under the incarnation of its namespace. A task never waits for the
+//!   archive.
 
 mod archive;
 mod block;

@@ -3,6 +3,11 @@
 //! A driver keeps one [`Mirror`] behind one lock. It passes each [`Input`] to [`Mirror::handle`], and carries out the
 //! [`Output`]s. It must queue the outputs for links before it releases the lock, because their order is the order of
 //! the writes. `docs/design/volumes.md` explains the protocol.
+//!
+//! # Invariants
+//!
+//! - A flush returns only after every in-sync copy has synced it. Only a compare-and-swap in the lock group changes
+//!   that set or the primary, so only a deletion or `--accept-data-loss` can lose a flushed write.
 
 mod checkpoints;
 mod flushes;

@@ -9,6 +9,11 @@
 //!
 //! The ingress machine keeps the client's address only towards machines that answer `return_probe`. Towards all others
 //! it masquerades, which works on any network.
+//!
+//! # Invariants
+//!
+//! - A machine forwards a connection with its client's address only to machines that answer its probe of the return
+//!   path. It masquerades all others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -3,6 +3,11 @@
 //! A subnet is *sealed* if its packets may pass only through the device. Two independent measures enforce that. The
 //! rules drop such packets on other interfaces, and an `unreachable` route over all task addresses keeps them from the
 //! default route, even if the rules are flushed or the subnet is not known yet.
+//!
+//! # Invariants
+//!
+//! - While any pair is not plain, no packet for a task address follows the default route. An encrypted pair's route
+//!   stays when the tunnel's process is gone, and an upgraded pair never switches back.
 
 use std::collections::BTreeSet;
 use std::fs;

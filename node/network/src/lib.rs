@@ -41,6 +41,11 @@
 //! | `proxy_ports` | Opens the host's firewall for the proxy and the tunnel |
 //! | `firewalld` | Detects a `firewalld` that blocks tasks |
 //! | `probe` | Tests the network for `rialto doctor` |
+//!
+//! # Invariants
+//!
+//! - Once namespaces exist, a task starts only after its rules are loaded, and can send only from its own address. DNS
+//!   and etcd rely on both.
 
 mod access;
 mod client_address;

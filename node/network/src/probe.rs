@@ -16,6 +16,11 @@
 //! | `dial` | Makes the connections |
 //! | `trace` | Finds the chains that drop them |
 //! | `diagnosis`, `cure` | Turns the results into findings, and finds the commands that repair a firewall |
+//!
+//! # Invariants
+//!
+//! - A probe of `doctor` exists only in its peer's memory, and gives way to a task that gets its address. Only the CLI
+//!   runs a cure, on its own machine.
 
 mod cure;
 mod diagnosis;

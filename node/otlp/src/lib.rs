@@ -11,6 +11,11 @@
 //! | `spool` | The buffer on disk, and its counts |
 //! | `collector` | The thread that follows the tasks' directories |
 //! | `sender` | Posts the buffered lines to one receiver |
+//!
+//! # Invariants
+//!
+//! - A task's cursor is stored after its lines are buffered, and they stay there until the receiver has responded. A
+//!   task's log is handed over before its directory goes.
 
 mod collector;
 mod cursor;

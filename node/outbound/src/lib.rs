@@ -7,6 +7,11 @@
 //! |---|---|
 //! | `guard` | The guard's interface, and checked name resolution |
 //! | `http` | The HTTP client |
+//!
+//! # Invariants
+//!
+//! - A peer connects on a namespace's behalf only through this crate, and only to the address that the guard has
+//!   checked.
 
 mod guard;
 mod http;

@@ -1,5 +1,9 @@
 //! The contract with a provider: one JSON request on its standard input, an exit code, and for a list JSON on its
 //! standard output. `docs/clusters/pools.md` describes it for the authors of providers.
+//!
+//! # Invariants
+//!
+//! - An invitation reaches a provider only on its standard input.
 
 use rialto_protocol::base::ids::ClusterId;
 use rialto_protocol::model::machine_pool::PoolSpec;

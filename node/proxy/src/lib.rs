@@ -8,6 +8,14 @@
 //! | [`client`] | The daemon | Starts, adopts, replaces and ends the process |
 //! | `process` | `rialtod proxy` | Threads, listeners, TLS and ACME challenges |
 //! | `http` | `rialtod proxy` | Everything between a decrypted connection and the backends |
+//!
+//! # Invariants
+//!
+//! - The proxy outlives the daemon and upgrades, so `rialtod proxy` and version 1 of its control protocol are stable.
+//!   Its listening sockets pass from process to process and never close in between.
+//! - It runs without privileges, and holds keys only in memory. It repeats a request that is not idempotent only with
+//!   proof that no task has read it.
+//! - Without a daemon it drops its backends before their machines may give those addresses to another namespace.
 
 pub mod certificates;
 pub mod client;

@@ -2,6 +2,10 @@
 //!
 //! A cache is laid out and locked like a volume, but has no record in the ledger. The time of its file `used` is that
 //! of its last known use.
+//!
+//! # Invariants
+//!
+//! - A cache has no record and never affects placement. Its machine deletes it only while no task holds its lock.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};

@@ -5,6 +5,11 @@
 //! | `DATA/volume-marks/ID` | The mark: the volume has had a directory. It is not on the volumes' disk, and holds a copy of the volume's record |
 //! | `DATA/volume-marks/ID.removed` | The mark of a volume whose removal has begun. It stays if the data was missing |
 //! | `DATA/volumes/ID/stamp` | Identifies the directory `data`, which tells an empty volume from an empty replacement |
+//!
+//! # Invariants
+//!
+//! - A volume's directory is created once. Its mark, on the data directory's own disk, is durable before a task starts.
+//!   The brain gets the first scan of the disks before it starts a task.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

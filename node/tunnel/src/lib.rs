@@ -8,6 +8,11 @@
 //! | `process` | The process |
 //! | [`wire`] | The relay header, and the framing over TCP |
 //! | [`offload`] | Splits and joins the device's large TCP packets |
+//!
+//! # Invariants
+//!
+//! - The tunnel outlives the daemon and upgrades, so `rialtod tunnel` and version 1 of its control protocol are stable.
+//!   It runs without privileges, and its key exists only in memory.
 
 pub mod client;
 mod control;

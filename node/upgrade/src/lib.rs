@@ -19,6 +19,11 @@
 //! | `children` | Reaps the processes that an earlier program of this process started |
 //!
 //! Most errors are messages for the machine's report.
+//!
+//! # Invariants
+//!
+//! - A machine runs a package only if a key in its own settings has signed it. It restarts only after every earlier
+//!   machine of the plan has reported that it is done.
 
 mod children;
 mod debian;

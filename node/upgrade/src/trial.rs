@@ -1,4 +1,9 @@
 //! The files in `DATA/upgrade` through which the old and the new version communicate. Their formats only gain fields.
+//!
+//! # Invariants
+//!
+//! - A version on trial (`is_on_trial`) writes only what its predecessor can read. Both read the plan, the reports and
+//!   the files of this module, so those only gain optional fields.
 
 use std::fs;
 use std::io;

@@ -16,6 +16,11 @@
 //! The process answers a handshake initiation on the hop that brought it, and likewise sends the keepalive that follows a
 //! response. WireGuard's timers need no tick of their own. It is enough to run them before each [`Action::Initiate`],
 //! [`Action::Probe`] and received handshake, and to send their output to [`Paths::hop`].
+//!
+//! # Invariants
+//!
+//! - Only an answered probe proves a path. No endpoint is a task address. A machine keeps mesh links to its relays, so
+//!   it can always publish a new key.
 
 mod machine;
 mod pair;

@@ -11,6 +11,12 @@
 //! | `controller` | The jobs, their results and their retries |
 //! | `slots` | The changes to the slots |
 //! | `timers` | Backoff, and amounts that must last before they count |
+//!
+//! # Invariants
+//!
+//! - A slot in the lock group precedes every creation, and is freed only by a list that began when no call could still
+//!   create the machine. No machine name is used twice.
+//! - A member belongs to a pool only through the ID of its invitation, never through a name or a label.
 
 mod controller;
 mod job;

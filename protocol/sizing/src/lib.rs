@@ -5,6 +5,11 @@
 //! - `recommend`: the reservation that a summary recommends.
 //! - `packing`: the number of machines that a set of reservations needs.
 //! - [`trace`]: scores the first three on recorded use.
+//!
+//! # Invariants
+//!
+//! - A summary of use merges as a semilattice, and has a fixed size. A machine reports only the peaks that the ledger
+//!   lacks, and repeats them until it has them.
 
 mod meter;
 mod packing;

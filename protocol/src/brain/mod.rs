@@ -33,6 +33,17 @@
 //!
 //! `dispatch` routes inputs and changes, and `inspect` gives read-only access. `sim_support` and `later` serve the
 //! simulator.
+//!
+//! A change is an `Applied`, which `State::apply` returns for each record and every `observe` method receives, or a
+//! `Signal`, which a component sends for something that no record describes. `dispatch/changes.rs` chooses its receiver.
+//! `Env` follows a change at once, so a component reads its own writes. The other components see the change when the
+//! current call returns. A received record is delivered before the next one is applied.
+//!
+//! # Invariants
+//!
+//! - The brain uses no clock, socket, file, thread or environment variable, and no randomness but its seed.
+//!   `protocol/clippy.toml` bans those APIs, and hash maps because their order varies.
+//! - `step` never panics or fails. Invalid input is counted and reported.
 
 mod agent;
 pub(crate) mod cluster;

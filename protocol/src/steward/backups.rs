@@ -1,6 +1,10 @@
 //! Decides when a volume's next backup starts, and when it is overdue. All times are in ms since the Unix epoch.
 //!
 //! The decisions depend only on the ledger, so a restarted peer or a new holder continues the schedule.
+//!
+//! # Invariants
+//!
+//! - Retention never lets a restored cluster or a re-created volume displace its predecessor's backups at once.
 
 use super::cron::{LATE_MS, next_run};
 use crate::model::backup_record::{BackupRecord, Outcome};

@@ -1,4 +1,8 @@
 //! The routes of all apps: which of them are served, and the tasks that get their requests.
+//!
+//! # Invariants
+//!
+//! - Every peer derives the owner of a host from the apps. A host with an exact route never uses a wildcard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

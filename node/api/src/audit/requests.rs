@@ -1,4 +1,9 @@
 //! The middleware that records requests. It runs before authentication, so it sees every refusal.
+//!
+//! # Invariants
+//!
+//! - The peer that accepts a request records it, unless it is a plain read. Only listed fields of a body or a query
+//!   reach an entry, and no request waits for the log.
 
 use std::pin::pin;
 use std::sync::Arc;

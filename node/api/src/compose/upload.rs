@@ -1,4 +1,8 @@
 //! The files and variables of an upload. They stay in memory, and no path is ever given to the file system.
+//!
+//! # Invariants
+//!
+//! - An uploaded Compose file reads only the files and variables of its request, which this module holds in memory.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

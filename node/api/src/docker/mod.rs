@@ -10,6 +10,10 @@
 //! | `query` | Query parameters and filters |
 //! | `containers`, `swarm`, `networks`, `system` | Docker's objects |
 //! | `events` | The event stream |
+//!
+//! # Invariants
+//!
+//! - A task's Docker socket reaches no other route, and its shim holds the listener across daemon restarts.
 
 mod cache;
 mod containers;

@@ -9,6 +9,10 @@
 //! | `sample`, `scrape` | Samples and their encoding |
 //! | `peer`, `paths`, `forecast`, `namespaces`, `tasks`, `routes`, `sources`, `logs`, `volume_backups`, `forwarding`, `notify`, `requests`, `workers` | The collectors |
 //! | `discovery` | The lists of targets |
+//!
+//! # Invariants
+//!
+//! - Each metric is defined in `catalog`, and no label takes its value from a request.
 
 pub mod catalog;
 pub mod discovery;

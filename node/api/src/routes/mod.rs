@@ -1,4 +1,8 @@
 //! The router and the OpenAPI description are built from one `table`, whose rows `route` defines.
+//!
+//! # Invariants
+//!
+//! - One middleware checks each request against its row. A handler forwards through `Shared`, which names the caller.
 
 mod audit;
 mod forecast;

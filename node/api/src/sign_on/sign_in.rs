@@ -1,4 +1,9 @@
 //! Signs in people and CI jobs. Anyone may call these routes, so each bounds what a stranger can cause.
+//!
+//! # Invariants
+//!
+//! - A peer stores nothing about a sign-in in progress. Only a verified identity that matches a rule gets a token,
+//!   whose record names the provider as its creator.
 
 use std::time::Duration;
 

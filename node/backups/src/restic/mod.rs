@@ -13,6 +13,11 @@
 //! | `error` | Turns restic's error output into a cause and a remedy |
 //! | `upload` | Stores a stream, but only if it is complete |
 //! | `archive` | Turns a backup of files into the archive of a volume |
+//!
+//! # Invariants
+//!
+//! - restic runs as a task of the volume's namespace, and gets only the listed variables of its secret. Only a recovery
+//!   runs it as a child of the daemon, to read.
 
 mod archive;
 mod credentials;

@@ -2,6 +2,11 @@
 //!
 //! The guard asks for a sample whenever the headroom has fallen, and the brain then evicts spare tasks. A surge can be
 //! faster than that, so below a lower threshold the guard kills them itself. The kernel's OOM killer is the last resort.
+//!
+//! # Invariants
+//!
+//! - A spare task runs only below the idle cgroup `rialto-spare`. The memory guard kills only spare tasks, and marks
+//!   each before it does, so the brain hears of the eviction before the exit.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};

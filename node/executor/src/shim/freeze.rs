@@ -1,4 +1,8 @@
 //! Freezes the task for a snapshot, and thaws it in time whatever the daemon does.
+//!
+//! # Invariants
+//!
+//! - Only the shim freezes a task. It thaws the task after 5 s, or when the daemon disconnects.
 
 use std::io;
 use std::time::Instant;

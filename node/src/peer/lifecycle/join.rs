@@ -1,5 +1,11 @@
 //! Joins a cluster by presenting an invitation until it is accepted. A member uses an invitation only to locate the
 //! inviter.
+//!
+//! # Invariants
+//!
+//! - A machine sends an invitation's secret only to a peer whose key is in the token, or that has proved knowledge of
+//!   the secret's hash. It leaves only a cluster without other members and data. A relay forwards a stranger only to
+//!   the inviter of an open invitation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -2,6 +2,10 @@
 //!
 //! It encrypts the secrets that users set, decrypts those that local tasks need, and seals the cluster key to other
 //! members when this peer is responsible for that. It never stores plaintext.
+//!
+//! # Invariants
+//!
+//! - The brain, the disk and the logs hold secrets only in encrypted form. They reach a shim through memory.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,10 @@
 //!
 //! Each table knows which submissions it has included. A task that one side has included and no longer holds was
 //! acknowledged there, or gave way to another copy of its id. The merge therefore needs no list of old ids.
+//!
+//! # Invariants
+//!
+//! - A merge keeps every submission that a peer has confirmed or shown. Such a peer says so in a receipt.
 
 use super::table::{Ancestor, Group, Session};
 use super::{Cause, Confirmed, Op, Submission, Table, Task, TaskState, Update};

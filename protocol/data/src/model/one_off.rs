@@ -2,6 +2,11 @@
 //!
 //! Such a task is a single run, so it changes nothing in the service's app. It refers to that app's volumes, secrets,
 //! shipped content and networks by their namespace-wide names. The removal of the run therefore deletes none of them.
+//!
+//! # Invariants
+//!
+//! - A run with a service's settings is an app of its own. It refers to that service's data by namespace-wide names,
+//!   and asks DNS as that service.
 
 use std::borrow::Cow;
 

@@ -2,6 +2,11 @@
 //!
 //! Two homes can use the same prefix, so a prefix does not identify a network segment. Machines that have reached each
 //! other within a prefix share a segment id instead.
+//!
+//! # Invariants
+//!
+//! - Both machines of a pair derive whether it is encrypted from their two records. A prefix or a label alone never
+//!   permits plain traffic.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -2,6 +2,11 @@
 //!
 //! Shipped content is stored as an image of the app's namespace, so machines fetch, verify and repair it as they do
 //! layers. The image's name is `rialto-files/APP/PATH:DIGEST`, and its layers hold one top-level entry, [`ROOT`].
+//!
+//! # Invariants
+//!
+//! - Shipped content is an image in the namespace's store, named by its own digest. It never comes from a registry and
+//!   is never evicted. `view/shipped.rs` decides which versions stay, and on which machines.
 
 use serde::{Deserialize, Serialize};
 

@@ -2,6 +2,10 @@
 //!
 //! A spare task needs two dimensions of its own instead of CPU and memory. The accounting of ordinary tasks therefore
 //! never sees it.
+//!
+//! # Invariants
+//!
+//! - Limits count spare tasks through `quota_amounts`.
 
 use super::app::{OnLost, ServiceSpec};
 use super::format::dimension;

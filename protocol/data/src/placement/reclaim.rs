@@ -2,6 +2,11 @@
 //!
 //! A steward plans over all machines and names the victims. Each machine then repeats the plan for itself, with its own
 //! knowledge, before it bids.
+//!
+//! # Invariants
+//!
+//! - Only a claim outside its namespace's guarantee gives way to another namespace, and every peer selects the same
+//!   such claims.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -9,6 +9,10 @@
 //! | `outage` | The comparison of the services before and after one loss |
 //! | `risk` | The outages of all losses, grouped for users |
 //! | `pace` | The wait for a settled cluster, and the CPU budget |
+//!
+//! # Invariants
+//!
+//! - A new input of placement belongs in that digest, or in the forecast's `Facts`.
 
 mod losses;
 mod outage;

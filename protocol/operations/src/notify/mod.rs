@@ -11,6 +11,11 @@
 //! | `sender` | When a trouble becomes an incident, and when a message is due |
 //! | `notifier` | One peer's state machine for all targets |
 //! | `message` | Messages and their wording |
+//!
+//! # Invariants
+//!
+//! - Notifications need no quorum. An event's ID depends only on its target's journal, and a sender records a delivery
+//!   only after it succeeded.
 
 mod api;
 mod journal;

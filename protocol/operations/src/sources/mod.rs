@@ -11,6 +11,11 @@
 //! | `verdict` | Whether a commit has rolled out |
 //! | `follower` | The state machine that polls, deploys and restores |
 //! | `row` | A source as the API shows it, with its drift |
+//!
+//! # Invariants
+//!
+//! - A commit is deployed as an upload, by a deployer of its namespace. `git` runs only in a task. The worker reports
+//!   its intent before it changes the app.
 
 mod changes;
 mod follower;

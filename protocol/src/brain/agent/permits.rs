@@ -2,6 +2,11 @@
 //!
 //! Every voluntary stop passes through the task's own machine, whichever steward or successor requests it. The machine
 //! therefore takes the permit: see [`crate::permits`].
+//!
+//! # Invariants
+//!
+//! - Every voluntary stop goes through `Agent::disrupt` on the task's own machine. Only that machine takes or returns
+//!   the task's permit.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,10 @@
 //! This machine's enforcement of quotas: keeps bids within a namespace's limit, verifies a steward's plan to preempt,
 //! and stops the tasks that give way or that exceed a limit.
+//!
+//! # Invariants
+//!
+//! - Volumes and images never make a running task surplus under a limit. A machine kills a task for a disk limit only
+//!   on its own measurement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

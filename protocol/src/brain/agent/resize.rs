@@ -2,6 +2,11 @@
 //!
 //! A task always shrinks. It grows only as a new task would be accepted: into free capacity, within its namespace's
 //! limit, and with rights under a hard limit. The steward replaces a task that stays too small.
+//!
+//! # Invariants
+//!
+//! - A running claim's need changes only on its own machine, and grows only within capacity, limits and rights. A
+//!   service's size is a note in its document, which no deploy writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,6 +2,11 @@
 //!
 //! Such a task, the *guest*, joins the network namespace of a running task of the named service, the *owner*. It can
 //! therefore run only on the owner's machine, and only for as long as the owner does.
+//!
+//! # Invariants
+//!
+//! - A task that joins the network namespace of another has no address in its claim, and is stopped when that task
+//!   ends.
 
 use super::Agent;
 use crate::base::ids::{AppId, ClaimId};

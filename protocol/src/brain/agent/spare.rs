@@ -1,6 +1,10 @@
 //! Lends what ordinary tasks do not use to spare tasks, and evicts them when it is needed again.
 //!
 //! The bidder keeps the estimate. An evicted task ends as preempted, so it returns to the queue and uses no retry.
+//!
+//! # Invariants
+//!
+//! - A machine's estimate exists only in its memory.
 
 use std::collections::BTreeSet;
 

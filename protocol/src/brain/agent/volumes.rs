@@ -2,6 +2,12 @@
 //!
 //! A volume outlives its tasks, so its size is no part of a claim. Its machine records the size, and counts it as used
 //! until the volume is removed or has moved. Only the namespace's limit is enforced, in `disk`.
+//!
+//! # Invariants
+//!
+//! - A machine refuses a task that writes to a named volume while its slot has another task there, except for
+//!   `start-first` on shared volumes. The steward and the agent each have a module `replicas` for volumes whose names
+//!   are templates.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -3,6 +3,10 @@
 //! An admission stays if the revoking peer had seen it. Any other admission was made without knowledge of the
 //! revocation, and each peer that holds both records removes the machine. It does so with an ordinary departure record,
 //! which older peers apply too and which outlives the revocation.
+//!
+//! # Invariants
+//!
+//! - No record of a revocation is deleted because of its age alone, since every clock may be wrong.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,11 @@
 //!
 //! A revocation is never undone. If its record disappears before the token expires, for example with the discarded
 //! records of a stolen key, each peer that held it writes it again as its own.
+//!
+//! # Invariants
+//!
+//! - The token of a removed machine is valid only if a member has adopted its exact record. Only a pool's removal
+//!   adopts tokens.
 
 use std::collections::BTreeMap;
 use std::mem::take;

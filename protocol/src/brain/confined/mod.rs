@@ -10,6 +10,13 @@
 //! - `claims`: sends this machine's confined claims to their holders, and publishes them when they are overdue.
 //! - `claim_copies`: keeps the confined claims of other machines.
 //! - `lookups`: fetches runs and claims from their holders for a client.
+//!
+//! # Invariants
+//!
+//! - A change, claim or event is written through `Env::write_for_app`, which keeps it out of the ledger while its run
+//!   is confined. Code that reads one by its key uses `State::record`.
+//! - A holder remembers an ended run while another holder is away. A copy that was borrowed or read from disk makes no
+//!   peer a steward until the other holders have responded.
 
 mod claim_copies;
 mod claims;

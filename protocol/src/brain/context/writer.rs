@@ -3,6 +3,10 @@
 //! An effect that depends on a write is held until the write is durable. A flush starts immediately if the previous one
 //! is older than 50 ms, so batching happens only under load. While one flush is in flight the next accumulates, and
 //! writes to the same key are coalesced.
+//!
+//! # Invariants
+//!
+//! - Only its owner writes a record, and only through this module.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -13,6 +13,13 @@
 //! - `users`: stops the tasks of a volume for those two.
 //! - `standby`: obtains the images of the tasks that may fail over to this machine.
 //! - `requests`: promotions, scrubs, and the check of a deploy's sizes.
+//!
+//! # Invariants
+//!
+//! - A block volume's holder is its primary, which mounts it where a plain volume's directory would be. Nothing writes
+//!   to the bare mount point.
+//! - A brain deletes a surplus copy only after the register has dropped it. A copy's files are created only while it
+//!   has no mark in `copy-marks/`.
 
 mod conversion;
 mod failover;

@@ -2,6 +2,10 @@
 //!
 //! Heartbeats measure only neighbours. The measurement is the shortest of the last few samples, because a busy host, a
 //! pause or a retransmission lengthens only some of them. Other members are estimated from their site.
+//!
+//! # Invariants
+//!
+//! - A wait for another machine follows the measured round trip, between a minimum and a maximum. Lease times do not.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

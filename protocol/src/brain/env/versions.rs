@@ -2,6 +2,11 @@
 //!
 //! A feature that older peers would misread is refused until every member supports it. Its first use writes a
 //! [`ProtocolFloor`], and from then on older peers cannot join.
+//!
+//! # Invariants
+//!
+//! - A feature that older peers would misread goes through this module, which refuses it until every member supports
+//!   it. `wire/features.rs` lists those of apps.
 
 use super::Env;
 use crate::base::codec::encode;

@@ -9,6 +9,11 @@
 //! - `expiry`: closes a framework that has been silent for its failover timeout.
 //!
 //! `journals` writes the journal, `steward/frameworks` places the tasks, and `agent/bundles` stores their claims.
+//!
+//! # Invariants
+//!
+//! - A leader responds, shows an event, awards or stops a task only after a second peer has confirmed its journal.
+//!   Other code sees a framework as an app whose document is derived from its table.
 
 mod calls;
 mod expiry;

@@ -1,4 +1,9 @@
 //! Validates the records that arrive, and adds them to the ledger. The brain applies those that are new.
+//!
+//! # Invariants
+//!
+//! - A correctly signed record is stored and forwarded whatever it contains; otherwise other peers would have a gap.
+//!   The exception is an invalid admission record, which would remove a member at peers that start later.
 
 use std::sync::Arc;
 

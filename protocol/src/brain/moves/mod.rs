@@ -6,6 +6,11 @@
 //! - `destination`: checks and chooses the target.
 //! - `source`: leads a move from its request to the deletion of the old data.
 //! - `target`: accepts a move, prepares its tasks and adopts the copies.
+//!
+//! # Invariants
+//!
+//! - The source stops using a volume before the target may, and deletes its data only after the target has recorded the
+//!   copy. `volumes::transit_of` keeps tasks away in between.
 
 mod blocks;
 mod destination;

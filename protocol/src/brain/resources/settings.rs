@@ -1,4 +1,9 @@
 //! Writes settings, and this machine's reports.
+//!
+//! # Invariants
+//!
+//! - The brain replicates settings and reports without reading their values. A setting ends with its namespace, and a
+//!   removal outlasts the values that it replaces.
 
 use crate::base::codec::encode;
 use crate::brain::context::Urgency;

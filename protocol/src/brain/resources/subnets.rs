@@ -8,6 +8,10 @@
 //!
 //! A machine that finds the range full takes a subnet of the overflow range in the same way. It keeps that subnet even
 //! if one of the task range becomes free.
+//!
+//! # Invariants
+//!
+//! - A machine takes an overflow subnet only if all machines with a subnet share its setting and report no conflict.
 
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;

@@ -4,6 +4,10 @@
 //! would hold hundreds of thousands of them. One eviction record names many runs in a few bytes each. It replaces the
 //! removal changes, so all changes of those runs are collected at once. The record itself stays as long as a removal
 //! would, and keeps a retried request from starting its run again.
+//!
+//! # Invariants
+//!
+//! - An eviction record is durable before the changes of its runs are collected, and outlasts them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,6 +2,10 @@
 //!
 //! All peers order the holds in the same way, and a machine follows only the first that names it. The first hold
 //! therefore gets all its machines, and two gangs cannot wait for each other.
+//!
+//! # Invariants
+//!
+//! - A hold only restricts bids, and applies only while its writer is the app's steward.
 
 use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::HoldBug;

@@ -5,6 +5,11 @@
 //! If every machine rejects the request, the old task keeps running and the steward starts over after a back-off.
 //!
 //! Preparations exist only in memory. A new steward repeats them, which is quick because the image is already there.
+//!
+//! # Invariants
+//!
+//! - A task is stopped for a new revision only after a machine has prepared its replacement, or after the replacement
+//!   serves. Peers of protocol 2 are exempt.
 
 mod candidates;
 mod exchange;

@@ -3,6 +3,11 @@
 //! Waking is always safe, so any sign of use is enough. Falling asleep needs every machine's word that it has had no
 //! request. A dependency sleeps only after the tasks of its dependents have ended, and is ready before they start again.
 //! A service and its sidecars count as one, under the name of the owner.
+//!
+//! # Invariants
+//!
+//! - A sleeping service keeps its replica count and gets no revision. It sleeps only after every machine has confirmed
+//!   its idle time.
 
 use std::collections::{BTreeMap, BTreeSet};
 

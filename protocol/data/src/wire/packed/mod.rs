@@ -12,6 +12,10 @@
 //! ```
 //!
 //! Numbers are LEB128. A stamp is the difference from the previous record's. A key and a value start with their length.
+//!
+//! # Invariants
+//!
+//! - The dictionary of the packed encoding never changes.
 
 mod bytes;
 mod values;

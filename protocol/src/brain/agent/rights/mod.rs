@@ -9,6 +9,11 @@
 //!
 //! - `gate`: checks bids, awards and preparations.
 //! - `hold`: draws the rights for held capacity.
+//!
+//! # Invariants
+//!
+//! - A machine accepts a task only with rights that the lock group has recorded, and returns rights only after their
+//!   loss is durable on its own disk.
 
 mod gate;
 mod hold;
