@@ -114,6 +114,16 @@ impl Failure {
     }
 }
 
+/// Converts an error. If the peer is too old to have the route, the failure has `message` and `hint`.
+pub fn needing_upgrade(error: Error, message: &str, hint: &str) -> Failure {
+    if is_unknown_route(&error) { Failure::new(Exit::Refused, message).hint(hint) } else { error.into() }
+}
+
+/// Whether the peer lacks the route. A missing object has the same code, but another place.
+pub fn is_unknown_route(error: &Error) -> bool {
+    matches!(error, Error::Refused(body) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path"))
+}
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match &error {

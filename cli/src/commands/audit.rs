@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use rialto_client::{Client, Error};
 use rialto_operations::audit::{AuditEntry, AuditQuery, AuditResult, AuditRetention, LIMIT_MAX};
-use rialto_protocol::api::{ErrorCode, listed};
+use rialto_protocol::api::listed;
 
 use crate::args::{Audit, AuditCommand};
-use crate::exit::{Exit, Failure};
+use crate::exit::{Failure, needing_upgrade};
 use crate::output::{Output, report};
 use crate::{human, table};
 
@@ -62,12 +62,7 @@ async fn list(client: &Client, out: Output, audit: Audit) -> Result<(), Failure>
 
 /// Converts an error. An older peer lacks these routes.
 fn failure(error: Error) -> Failure {
-    match &error {
-        Error::Refused(body) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path") => {
-            Failure::new(Exit::Refused, "the peer has no audit log").hint("upgrade rialtod on every machine")
-        }
-        _ => error.into(),
-    }
+    needing_upgrade(error, "the peer has no audit log", "upgrade rialtod on every machine")
 }
 
 fn rows(entries: &[AuditEntry]) -> String {

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use rialto_client::{Client, Error};
 use rialto_operations::forwarding::{LogReceiverRow, LogReceiverSpec};
-use rialto_protocol::api::{ErrorCode, listed};
+use rialto_protocol::api::listed;
 
 use crate::args::LogReceiver;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::human;
 use crate::output::{Output, one_line, report};
 use crate::table::table;
@@ -62,11 +62,5 @@ fn cells(row: &LogReceiverRow) -> Vec<String> {
 }
 
 fn refusal(error: Error) -> Failure {
-    match &error {
-        Error::Refused(body) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path") => {
-            Failure::new(Exit::Refused, "this peer's version cannot forward logs")
-                .hint("upgrade rialtod on all machines")
-        }
-        _ => error.into(),
-    }
+    needing_upgrade(error, "this peer's version cannot forward logs", "upgrade rialtod on all machines")
 }

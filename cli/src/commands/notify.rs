@@ -4,11 +4,10 @@ use std::io::{self, Read};
 
 use rialto_client::{Client, Error};
 use rialto_operations::notify::{NotifyBody, NotifyKind, NotifyRow};
-use rialto_protocol::api::ErrorCode;
 
 use super::login::password;
 use crate::args::{Notify, NotifyAdd};
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::output::{Output, one_line, report};
 use crate::table;
 
@@ -137,11 +136,5 @@ fn list(rows: &[NotifyRow]) -> String {
 }
 
 fn refusal(error: Error) -> Failure {
-    match &error {
-        Error::Refused(body) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path") => {
-            Failure::new(Exit::Refused, "this peer's version has no notifications")
-                .hint("upgrade rialtod on all machines")
-        }
-        _ => error.into(),
-    }
+    needing_upgrade(error, "this peer's version has no notifications", "upgrade rialtod on all machines")
 }

@@ -5,12 +5,12 @@ mod settings;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_client::{Client, Error};
-use rialto_protocol::api::{ErrorCode, MachineRow, PoolMachineRow, PoolRow, PoolSummary, listed};
+use rialto_protocol::api::{MachineRow, PoolMachineRow, PoolRow, PoolSummary, listed};
 use rialto_protocol::model::access::Role;
 use rialto_protocol::model::machine_pool::PoolSpec;
 
 use crate::args::Pool;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Failure, needing_upgrade};
 use crate::output::{Output, one_line, report};
 use crate::{amounts, human, prompt, table};
 
@@ -138,12 +138,5 @@ pub(super) async fn of_machines(client: &Client, machines: &[MachineRow]) -> BTr
 }
 
 fn refusal(error: Error) -> Failure {
-    match &error {
-        // A missing namespace has the same code.
-        Error::Refused(body) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path") => {
-            Failure::new(Exit::Refused, "this peer's version has no machine pools")
-                .hint("upgrade rialtod on all machines")
-        }
-        _ => error.into(),
-    }
+    needing_upgrade(error, "this peer's version has no machine pools", "upgrade rialtod on all machines")
 }

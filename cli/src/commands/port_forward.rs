@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
 use crate::args::PortForward;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::output::{Output, one_line, report};
 
 /// Further connections wait in the listener's backlog.
@@ -127,10 +127,5 @@ async fn carry(
 }
 
 fn refusal(error: Error) -> Failure {
-    match &error {
-        Error::Refused(body) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path") => {
-            Failure::new(Exit::Refused, "this peer's version cannot forward ports").hint("upgrade rialtod")
-        }
-        _ => error.into(),
-    }
+    needing_upgrade(error, "this peer's version cannot forward ports", "upgrade rialtod")
 }

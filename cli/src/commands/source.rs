@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use rialto_client::{Client, Error};
 use rialto_operations::sources::{Commit, SourceRow, SourceSpec, SourceState};
-use rialto_protocol::api::ErrorCode;
 use tokio::time::{Instant, sleep};
 
 use super::wait::retry;
 use crate::args::{Source, SourceSettings, SourceWait};
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::output::{Output, one_line, report};
 use crate::{human, table};
 
@@ -163,11 +162,5 @@ fn details(row: &SourceRow) -> String {
 }
 
 fn refusal(error: Error) -> Failure {
-    match &error {
-        // A missing source has the same code.
-        Error::Refused(body) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path") => {
-            Failure::new(Exit::Refused, "this peer's version has no sources").hint("upgrade rialtod on all machines")
-        }
-        _ => error.into(),
-    }
+    needing_upgrade(error, "this peer's version has no sources", "upgrade rialtod on all machines")
 }

@@ -2,12 +2,11 @@
 
 use rialto_client::{Client, Error};
 use rialto_operations::sign_in::{SsoProviderBody, SsoProviderRow, SsoRuleBody, SsoRuleRow};
-use rialto_protocol::api::ErrorCode;
 use serde::Serialize;
 
 use super::context::argument_or_stdin;
 use crate::args::{AddProvider, AddRule, Sso, SsoRule};
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, is_unknown_route};
 use crate::output::{Output, report};
 use crate::{human, peer, prompt, table};
 
@@ -89,12 +88,7 @@ async fn add_rule(client: &Client, out: Output, options: AddRule) -> Result<(), 
 
 /// Converts an error. An older peer lacks these routes.
 fn failure(error: Error) -> Failure {
-    match &error {
-        Error::Refused(body) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path") => {
-            unsupported()
-        }
-        _ => error.into(),
-    }
+    if is_unknown_route(&error) { unsupported() } else { error.into() }
 }
 
 pub(super) fn unsupported() -> Failure {

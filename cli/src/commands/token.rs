@@ -10,7 +10,7 @@ use rialto_protocol::model::access::Role;
 use super::context;
 use super::ids::short;
 use crate::args::{ConnectOptions, Token, TokenCreate};
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::output::{Output, report};
 use crate::table;
 
@@ -90,13 +90,7 @@ pub async fn explain_closed<T>(client: &Client, mut result: Result<T, Failure>) 
 
 /// Converts an error. A peer of protocol 2 lacks these routes.
 fn failure(error: Error) -> Failure {
-    match &error {
-        Error::Refused(body) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path") => {
-            Failure::new(Exit::Refused, "the peer does not support users' tokens")
-                .hint("upgrade rialtod on every machine")
-        }
-        _ => error.into(),
-    }
+    needing_upgrade(error, "the peer does not support users' tokens", "upgrade rialtod on every machine")
 }
 
 /// Formats a role and its namespaces.

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::image::import::stream;
 use crate::args::{Upgrade, UpgradeAction};
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, is_unknown_route};
 use crate::output::{Output, one_line, report};
 use crate::table;
 
@@ -51,7 +51,7 @@ pub async fn upgrade(client: &Client, out: Output, upgrade: Upgrade) -> Result<(
 
 async fn current(client: &Client) -> Result<UpgradeStatus, Failure> {
     match client.upgrade_status().await {
-        Err(Error::Refused(body)) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path") => {
+        Err(error) if is_unknown_route(&error) => {
             Err(Failure::new(Exit::Refused, "this peer's version cannot upgrade itself")
                 .hint("install the package on each machine by hand this once"))
         }

@@ -13,7 +13,7 @@ use super::cp::push;
 use super::deploy::paths::seed::Seed;
 use super::volume::awaited;
 use crate::args::OneVolume;
-use crate::exit::{self, Exit, Failure};
+use crate::exit::{self, Exit, Failure, is_unknown_route};
 use crate::output::{one_line, report};
 
 /// The API's states of a volume that its tasks can use, and of one that was released or superseded.
@@ -58,7 +58,7 @@ pub async fn restore(client: &Client, volume: &OneVolume, file: &Path) -> Result
     let (name, machine, source) = (&volume.name, volume.machine.as_deref(), Source::open(file)?);
     let (mut reader, writer) = match client.restore_session(name, machine).await {
         // The connected peer lacks the route.
-        Err(Error::Refused(body)) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path") => {
+        Err(error) if is_unknown_route(&error) => {
             return restore_at_older_peer(client, name, machine, source).await;
         }
         // The chosen machine lacks it.

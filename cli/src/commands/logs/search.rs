@@ -8,7 +8,7 @@ use rialto_protocol::api::ErrorCode;
 
 use super::{Merger, Printer};
 use crate::args::{Format, Logs};
-use crate::exit::{self, Exit, Failure};
+use crate::exit::{self, Exit, Failure, is_unknown_route};
 use crate::output::{pass, report};
 
 /// The size at which text is written out.
@@ -27,7 +27,7 @@ pub(super) async fn search(
 ) -> Result<Option<Exit>, Failure> {
     let mut may_fall_back = logs.grep.is_none() && !logs.all;
     let mut lines = match client.search_logs(&logs.name, logs.grep.as_deref(), logs.ignore_case, part).await {
-        Err(Error::Refused(body)) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path") => {
+        Err(error) if is_unknown_route(&error) => {
             let failure = Failure::new(Exit::Refused, "this peer is too old to search logs");
             return if may_fall_back { Ok(None) } else { Err(failure.hint("upgrade it, or use another peer")) };
         }
