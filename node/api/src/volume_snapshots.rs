@@ -211,7 +211,7 @@ where
                         }
                     },
                 };
-                if !send(&lines, &line).await {
+                if !lines.send(&line).await {
                     return;
                 }
             }
@@ -223,15 +223,9 @@ where
             () = api.closing.cancelled() => Err(Problem::going_down()),
         };
         while let Ok(note) = notes.try_recv() {
-            send(&lines, &TransferLine::Note(note)).await;
+            lines.send(&TransferLine::Note(note)).await;
         }
-        send(&lines, &last.unwrap_or_else(|problem| TransferLine::Failed(problem.into_body()))).await;
+        lines.send(&last.unwrap_or_else(|problem| TransferLine::Failed(problem.into_body()))).await;
     });
     stream_of(body)
-}
-
-async fn send(lines: &Lines, line: &TransferLine) -> bool {
-    let Ok(mut bytes) = serde_json::to_vec(line) else { return true };
-    bytes.push(b'\n');
-    lines.send_raw(bytes.into()).await
 }

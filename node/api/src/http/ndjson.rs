@@ -10,6 +10,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::StreamExt;
 use rialto_protocol::api::LogLine;
+use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -32,7 +33,7 @@ impl Lines {
     }
 
     /// Sends one line. Returns `false` if the client has disconnected.
-    pub async fn send(&self, line: &LogLine) -> bool {
+    pub async fn send(&self, line: &(impl Serialize + Sync)) -> bool {
         let Ok(mut bytes) = serde_json::to_vec(line) else { return true };
         bytes.push(b'\n');
         self.send_raw(bytes.into()).await

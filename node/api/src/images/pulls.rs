@@ -69,7 +69,7 @@ async fn stream_pull(api: Shared, name: String, holders: Vec<PeerId>, lines: Lin
             },
             () = lines.closed() => return,
             () = api.closing.cancelled() => {
-                send(&lines, &PullLine::Failed(Problem::going_down().into_body())).await;
+                lines.send(&PullLine::Failed(Problem::going_down().into_body())).await;
                 return;
             }
         }
@@ -80,7 +80,7 @@ async fn stream_pull(api: Shared, name: String, holders: Vec<PeerId>, lines: Lin
         Ok(image) => announce_image(&api, image).await,
         Err(error) => Err(error.into()),
     };
-    send(&lines, &last.map_or_else(|problem| PullLine::Failed(problem.into_body()), PullLine::Pulled)).await;
+    lines.send(&last.map_or_else(|problem| PullLine::Failed(problem.into_body()), PullLine::Pulled)).await;
 }
 
 /// Sends a line for each layer whose progress has changed.
@@ -91,18 +91,12 @@ async fn send_layer_changes(
 ) -> bool {
     let now = progress.borrow_and_update().clone();
     for (number, layer) in now.iter().enumerate() {
-        if seen.get(number) != Some(layer) && !send(lines, &PullLine::Layer(layer.clone())).await {
+        if seen.get(number) != Some(layer) && !lines.send(&PullLine::Layer(layer.clone())).await {
             return false;
         }
     }
     *seen = now;
     true
-}
-
-async fn send(lines: &Lines, line: &PullLine) -> bool {
-    let Ok(mut bytes) = serde_json::to_vec(line) else { return true };
-    bytes.push(b'\n');
-    lines.send_raw(bytes.into()).await
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -3,7 +3,6 @@
 use std::pin::pin;
 
 use axum::Json;
-use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use rialto_locks::kv::KEY_BYTES_MAX;
@@ -12,8 +11,8 @@ use rialto_locks_service::queue::{self, QueueEntry, QueuePosition};
 use rialto_node_base::background;
 use rialto_protocol::api::{Envelope, ErrorCode, LockEntry, LockEntryBody, LockLine, LockQueue, LockQueues};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, watch};
+use serde::Deserialize;
+use tokio::sync::watch;
 use tokio::time::{Duration, Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -21,7 +20,7 @@ use super::sessions::{group, lease_id, lock_problem, rejected};
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options, Segment, switch};
-use crate::http::ndjson::{LINES_MAX, stream_of};
+use crate::http::ndjson::{Lines, stream_of};
 
 /// Maximum length of a lock name. The rest of the key holds the lease id.
 const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 17;
@@ -73,7 +72,7 @@ pub async fn one(
         return Ok(api.answer_with(timed(group, name, taken).await).await?.into_response());
     }
     let permit = api.follower()?;
-    let (lines, body) = mpsc::channel(LINES_MAX);
+    let (lines, body) = Lines::open();
     let closing = api.closing.clone();
     background::spawn(async move {
         tokio::select! {
@@ -98,11 +97,11 @@ pub async fn wait(
     group.permit_enqueue(&name, lease).await.map_err(rejected)?;
     let permit = api.follower()?;
     let place = group.enqueue(&name, lease, body.value.clone().into_bytes()).await.map_err(lock_problem)?;
-    let (lines, sent) = mpsc::channel(LINES_MAX);
+    let (lines, sent) = Lines::open();
     let closing = api.closing.clone();
     background::spawn(async move {
         tokio::select! {
-            line = held(&group, &place, &body, &lines, closing) => drop(send(&lines, &line).await),
+            line = held(&group, &place, &body, &lines, closing) => drop(lines.send(&line).await),
             () = lines.closed() => {}
         }
         drop(permit);
@@ -146,7 +145,7 @@ async fn held(
     group: &Group,
     place: &QueuePosition,
     body: &LockEntryBody,
-    lines: &mpsc::Sender<Bytes>,
+    lines: &Lines,
     closing: CancellationToken,
 ) -> LockLine {
     let until = body.wait_ms.map(|ms| Instant::now() + Duration::from_millis(ms).min(WAIT_MAX));
@@ -170,7 +169,7 @@ async fn held(
                 if body.wait_ms == Some(0) {
                     break taken_by(group, place).await;
                 }
-                if !send(lines, &LockLine::Waiting(count)).await {
+                if !lines.send(&LockLine::Waiting(count)).await {
                     break Problem::going_down();
                 }
             }
@@ -203,7 +202,7 @@ fn lossy_text(name: &[u8]) -> String {
 }
 
 /// Sends the queue after every change, for as long as this peer is a voter.
-async fn follow(group: Group, name: Vec<u8>, lines: &mpsc::Sender<Bytes>) {
+async fn follow(group: Group, name: Vec<u8>, lines: &Lines) {
     let (mut revisions, mut status) = (group.revisions(), group.changes());
     let mut last = None;
     loop {
@@ -212,7 +211,7 @@ async fn follow(group: Group, name: Vec<u8>, lines: &mpsc::Sender<Bytes>) {
         let Ok(taken) = group.look_at_store(move |store| queue::queue(store, &asked)).await else { return };
         if last.as_ref() != Some(&taken) {
             let places = taken.iter().cloned().map(|taken| place_of(taken, None)).collect();
-            if !send(lines, &queue_of(&name, places)).await {
+            if !lines.send(&queue_of(&name, places)).await {
                 return;
             }
             last = Some(taken);
@@ -225,12 +224,6 @@ async fn follow(group: Group, name: Vec<u8>, lines: &mpsc::Sender<Bytes>) {
             }
         }
     }
-}
-
-async fn send(lines: &mpsc::Sender<Bytes>, line: &impl Serialize) -> bool {
-    let Ok(mut bytes) = serde_json::to_vec(line) else { return true };
-    bytes.push(b'\n');
-    lines.send(bytes.into()).await.is_ok()
 }
 
 /// Returns a queue with the remaining time of each lease.

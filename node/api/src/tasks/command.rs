@@ -89,7 +89,5 @@ pub(super) async fn relay(session: &mut SessionClient, lines: &Lines) -> Command
 }
 
 pub async fn send(lines: &Lines, line: &(impl Serialize + Sync)) {
-    if let Ok(text) = serde_json::to_string(line) {
-        lines.send_raw((text + "\n").into()).await;
-    }
+    lines.send(line).await;
 }
