@@ -8,6 +8,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
 
+use super::lock_program::Signals;
 use crate::args::{self, Attach};
 use crate::exit::{self, Exit, Failure};
 use crate::output::{pass, report};
@@ -37,7 +38,7 @@ pub async fn exec(client: &Client, exec: args::Exec) -> Result<Exit, Failure> {
     let (reader, writer) = client.session(&exec.task, open).await?;
     let _raw = (exec.tty && exec.interactive).then(Raw::begin).transpose()?;
     let mut input = exec.interactive.then(terminal::input);
-    relay(reader, writer, &mut input, exec.tty, None, Signals::new(exec.tty)?, pass).await
+    relay(reader, writer, &mut input, exec.tty, None, forwarded(exec.tty)?, pass).await
 }
 
 /// Fails if the flags `-it` are given without a terminal.
@@ -63,7 +64,7 @@ pub async fn attach(client: &Client, attach: Attach) -> Result<Exit, Failure> {
     });
     let _raw = (tty && there && reads).then(Raw::begin).transpose()?;
     let mut input = reads.then(terminal::input);
-    relay(reader, writer, &mut input, tty && there, Some(DETACH), Signals::new(tty && there)?, pass).await
+    relay(reader, writer, &mut input, tty && there, Some(DETACH), forwarded(tty && there)?, pass).await
 }
 
 /// The maximum number of queued signal and resize frames. Further ones are dropped.
@@ -134,7 +135,8 @@ pub async fn relay(
                 }
             },
             _ = resized.recv(), if tty => drop(control.try_send(Frame::Resize(terminal::size()))),
-            number = signals.next() => {
+            received = signals.next() => {
+                let number = received as u8;
                 // Let the writer task send the queued frames, if the connection accepts them.
                 yield_now().await;
                 if control.capacity() < CONTROL_FRAMES_MAX {
@@ -159,34 +161,7 @@ async fn next<'a>(
 }
 
 /// The signals to forward. With a TTY, Ctrl-C travels as input instead of as SIGINT.
-pub struct Signals(Vec<(u8, tokio::signal::unix::Signal)>);
-
-impl Signals {
-    fn new(tty: bool) -> io::Result<Self> {
-        let mut kinds = vec![SignalKind::terminate(), SignalKind::hangup(), SignalKind::quit()];
-        if !tty {
-            kinds.push(SignalKind::interrupt());
-        }
-        let open = |kind: SignalKind| Ok((kind.as_raw_value() as u8, signal(kind)?));
-        kinds.into_iter().map(open).collect::<io::Result<_>>().map(Self)
-    }
-
-    /// Forwards no signal.
-    pub fn none() -> Self {
-        Self(Vec::new())
-    }
-
-    async fn next(&mut self) -> u8 {
-        if self.0.is_empty() {
-            return std::future::pending().await;
-        }
-        let waiting = self.0.iter_mut().map(|(number, signal)| {
-            let number = *number;
-            Box::pin(async move {
-                signal.recv().await;
-                number
-            })
-        });
-        futures::future::select_all(waiting).await.0
-    }
+fn forwarded(tty: bool) -> io::Result<Signals> {
+    use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+    Signals::of(if tty { &[SIGTERM, SIGHUP, SIGQUIT] } else { &[SIGTERM, SIGHUP, SIGQUIT, SIGINT] })
 }

@@ -105,17 +105,24 @@ fn code_of(status: ExitStatus) -> u8 {
     u8::try_from(code).unwrap_or(u8::MAX)
 }
 
-/// The signals to forward to the child.
+/// The signals to forward to a program.
 pub struct Signals(Vec<(Signal, tokio::signal::unix::Signal)>);
 
 impl Signals {
     pub fn new() -> io::Result<Self> {
         use Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
-        let open = |kind: Signal| Ok((kind, signal(SignalKind::from_raw(kind as i32))?));
-        [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2].into_iter().map(open).collect::<io::Result<_>>().map(Self)
+        Self::of(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2])
+    }
+
+    pub fn of(kinds: &[Signal]) -> io::Result<Self> {
+        let open = |&kind: &Signal| Ok((kind, signal(SignalKind::from_raw(kind as i32))?));
+        kinds.iter().map(open).collect::<io::Result<_>>().map(Self)
     }
 
     pub async fn next(&mut self) -> Signal {
+        if self.0.is_empty() {
+            return std::future::pending().await;
+        }
         let waiting = self.0.iter_mut().map(|(kind, signal)| {
             let kind = *kind;
             Box::pin(async move {

@@ -8,7 +8,8 @@ use std::time::Duration;
 use rialto_client::{Client, Wait};
 use rialto_protocol::api::session::Open;
 
-use crate::commands::exec::{DETACH, Signals, relay};
+use crate::commands::exec::{DETACH, relay};
+use crate::commands::lock_program::Signals;
 use crate::exit::{Exit, Failure};
 use crate::output::report;
 use crate::terminal::{self, Raw};
@@ -24,7 +25,7 @@ pub async fn feed(client: &Client, task: &str, tty: bool) -> Result<Exit, Failur
             client.session(task, Open::Attach { input: true, size: tty.then(terminal::size) }).await?;
         let _raw = tty.then(Raw::begin).transpose()?;
         // The session carries output until the shim has read its first frame. The log has that output too.
-        relay(reader, writer, &mut input, tty, Some(DETACH), Signals::none(), |_, _| Ok(())).await
+        relay(reader, writer, &mut input, tty, Some(DETACH), Signals::of(&[])?, |_, _| Ok(())).await
     };
     match relayed.await {
         Ok(Exit::Done) => {
