@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::time::Duration;
 
-use rialto_client::{Client, Error};
+use rialto_client::Client;
 use rialto_operations::upgrade::{
     HEAD_BYTES, Package, SIGNATURE_BYTES_MAX, SignedPackage, UpgradeBody, UpgradeMachineRow, UpgradeStatus,
 };
