@@ -22,6 +22,8 @@ use redb::{Builder, ReadableDatabase, ReadableTable, TableDefinition, TableError
 
 use backend::VerifyingBackend;
 
+use crate::unless_absent;
+
 /// One row, which counts the calls of [`Database::commit`]. Release 0a461c7 neither creates nor changes it.
 const COMMITS: TableDefinition<(), u64> = TableDefinition::new("commits");
 
@@ -158,10 +160,7 @@ pub fn keep_damaged(path: &Path) -> io::Result<PathBuf> {
     kept.push(".damaged");
     // Keep the earlier file if there is nothing to take its place.
     fs::metadata(path)?;
-    match fs::remove_file(&kept) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    unless_absent(fs::remove_file(&kept))?;
     fs::hard_link(path, &kept).or_else(|_| fs::copy(path, &kept).map(drop))?;
     Ok(kept.into())
 }

@@ -12,3 +12,13 @@ pub mod atomic_file;
 pub mod database;
 pub mod state_file;
 pub mod write_ahead_log;
+
+use std::io;
+
+/// Treats `NotFound` as success.
+pub fn unless_absent(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}

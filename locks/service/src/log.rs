@@ -10,6 +10,7 @@ use redb::{Builder, Durability, ReadableDatabase, ReadableTable, TableDefinition
 use rialto_locks::consensus::{Saved, TICK_MS, Writes};
 use rialto_locks::{Config, Input, Output, Replica, Store};
 use rialto_storage::database::{Database, OpenError, keep_damaged};
+use rialto_storage::unless_absent;
 use tokio::sync::mpsc::UnboundedSender;
 
 /// The name of the log file.
@@ -110,10 +111,7 @@ pub fn set_aside(dir: &Path) -> Result<PathBuf, LogError> {
 fn make(path: &Path, saved: Option<Saved>) -> Result<(), LogError> {
     let making = path.with_extension("making");
     let open_failed = |error: std::io::Error| LogError::Open { path: path.into(), reason: error.to_string() };
-    match fs::remove_file(&making) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(open_failed(error)),
-        _ => {}
-    }
+    unless_absent(fs::remove_file(&making)).map_err(open_failed)?;
     File::options().write(true).create_new(true).mode(MODE).open(&making).map_err(open_failed)?;
     let mut log = Log { database: Builder::new().create(&making).map_err(failed)?.into(), epoch: FIRST_EPOCH };
     log.commit(&[LogCommand::Replace(FIRST_EPOCH, saved.unwrap_or_default())])?;

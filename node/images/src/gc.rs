@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 use rialto_data::model::shipped::is_shipped;
 use rialto_node_base::reserve;
 use rialto_node_task::dir::{Image, TaskDir};
+use rialto_storage::unless_absent;
 
 use super::blob::Digest;
 use super::layer_sums::DAMAGED;
@@ -203,10 +204,7 @@ impl Images {
     }
 
     pub(super) fn drop_name(&self, name: &str) -> io::Result<()> {
-        match fs::remove_file(self.name_file(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        unless_absent(fs::remove_file(self.name_file(name)))?;
         let _ = fs::remove_file(self.writable_copy(name));
         File::open(self.path("names"))?.sync_all()?;
         self.notify_change();

@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use rialto_storage::unless_absent;
+
 use super::blob::Digest;
 use super::integrity::lost;
 use super::manifest::{Config, Manifest};
@@ -154,11 +156,8 @@ impl Images {
         }
         sync_filesystem(&self.0.dir)?;
         for mark in marks {
-            match fs::remove_file(mark) {
-                // Another image with the same layer removed the marker first.
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            // Another image with the same layer removed the marker first.
+            unless_absent(fs::remove_file(mark))?;
         }
         Ok(())
     }

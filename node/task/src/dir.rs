@@ -22,6 +22,7 @@ use rialto_node_base::sys::process::Process;
 use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_storage::atomic_file::{self, Durability};
 use rialto_storage::state_file::{self, Integrity};
+use rialto_storage::unless_absent;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::cdi::RuntimeEdits;
@@ -472,10 +473,7 @@ impl TaskDir {
 
     /// Removes the whole directory.
     pub fn remove(&self) -> io::Result<()> {
-        match remove_tree(&self.0) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        unless_absent(remove_tree(&self.0))
     }
 
     /// Lists the files that have a flipped bit, which each read corrects.

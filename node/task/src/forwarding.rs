@@ -4,6 +4,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use rialto_storage::unless_absent;
+
 use super::dir::TaskDir;
 use super::log_file::is_empty;
 
@@ -23,10 +25,7 @@ pub fn hand_over(dir: &TaskDir) -> io::Result<()> {
     let draft = target.with_extension("new");
     let _ = fs::remove_dir_all(&draft);
     fs::create_dir(&draft)?;
-    let link = |name: &str| match fs::hard_link(dir.path().join(name), draft.join(name)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    };
+    let link = |name: &str| unless_absent(fs::hard_link(dir.path().join(name), draft.join(name)));
     let linked = ["plan.json", "log.1", "log"].into_iter().try_for_each(link);
     linked.and_then(|()| fs::rename(&draft, target)).inspect_err(|_| drop(fs::remove_dir_all(&draft)))
 }

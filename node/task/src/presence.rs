@@ -26,6 +26,7 @@ use rialto_data::model::namespace::unqualify;
 use rialto_data::model::volume_scan::VolumeScan;
 use rialto_storage::atomic_file::{self, Durability, sync_parent};
 use rialto_storage::state_file;
+use rialto_storage::unless_absent;
 
 use crate::block;
 use crate::mounts::clear;
@@ -148,10 +149,7 @@ impl VolumeStore {
     /// Notes that a volume is about to be removed, or takes that back. It needs no disk space.
     pub(crate) fn set_removed(&self, id: VolumeId, is_removed: bool) -> io::Result<()> {
         let (kept, removed) = (self.mark_of(id), self.mark_of(id).with_extension(REMOVED));
-        match if is_removed { fs::rename(kept, removed) } else { fs::rename(removed, kept) } {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            renamed => renamed,
-        }
+        unless_absent(if is_removed { fs::rename(kept, removed) } else { fs::rename(removed, kept) })
     }
 
     /// Drops the mark of a volume that is being deleted. If the data is missing, the mark stays as that of a removed

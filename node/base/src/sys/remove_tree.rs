@@ -10,12 +10,14 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use nix::libc;
+use rialto_storage::unless_absent;
 
 /// How often to retry when another process adds an entry just before a directory is removed. This amounts to seconds of
 /// work.
 const REFILLED_MAX: usize = 100_000;
 
 /// Deletes a directory and its contents. It follows no symlink, even one that is created meanwhile.
+/// Entries may vanish, because another thread may be deleting the same tree.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let top = open(path)?;
     let (mut number, mut refilled) = (0_u64, 0);
@@ -26,7 +28,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
             is_empty = false;
             let entry = entry?;
             if !entry.file_type()?.is_dir() {
-                unless_gone(fs::remove_file(entry.path()))?;
+                unless_absent(fs::remove_file(entry.path()))?;
                 continue;
             }
             let dir = match open(&entry.path()) {
@@ -44,10 +46,10 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
                             top.sync_all()?;
                             break;
                         }
-                        moved => unless_gone(moved)?,
+                        moved => unless_absent(moved)?,
                     }
                 } else {
-                    unless_gone(fs::remove_file(below.path()))?;
+                    unless_absent(fs::remove_file(below.path()))?;
                 }
             }
             match fs::remove_dir(entry.path()) {
@@ -55,19 +57,11 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
                 Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty && refilled < REFILLED_MAX => {
                     refilled += 1;
                 }
-                removed => unless_gone(removed)?,
+                removed => unless_absent(removed)?,
             }
         }
     }
-    unless_gone(fs::remove_dir(path))
-}
-
-/// Ignores `NotFound`, because another thread may be deleting the same tree.
-fn unless_gone(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
+    unless_absent(fs::remove_dir(path))
 }
 
 /// Opens a directory without following a symlink.

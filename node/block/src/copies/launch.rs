@@ -11,6 +11,7 @@ use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::Pidfd;
 use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_node_process::launch::{self, LAST_WORDS_MAX};
+use rialto_storage::unless_absent;
 use tokio::process::Child;
 use tracing::warn;
 
@@ -123,10 +124,6 @@ pub(super) fn remove_cgroup(cgroup: &str) {
 /// Deletes the files of a copy without a process. The mark goes last, so that the next daemon finds the remains.
 pub(super) fn delete(layout: &Layout) -> io::Result<()> {
     let partial = layout.partial_dir();
-    let unless_absent = |result: io::Result<()>| match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    };
     unless_absent(remove_tree(&partial))?;
     // A rename may need a block, which a full disk lacks.
     match fs::rename(layout.dir(), &partial) {

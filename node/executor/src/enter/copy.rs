@@ -19,6 +19,7 @@ use rialto_data::api::session::{FRAME_BYTES_MAX, Failed, Frame};
 use rialto_node_base::sys::{sparse, xattr};
 use rialto_node_images::tar_entries::{self, TarEntry};
 use rialto_node_images::tar_sparse::SparseMap;
+use rialto_storage::unless_absent;
 use tar::{Builder, EntryType, Header};
 
 use super::frames::{Connection, Received};
@@ -155,11 +156,8 @@ impl<'a> ArchiveWriter<'a> {
         let listed = reopened(dir)?;
         for entry in fs::read_dir(format!("/proc/self/fd/{}", listed.as_raw_fd()))? {
             let name = entry?.file_name();
-            match self.add(dir, &name, &as_path.join(&name), depth) {
-                // The entry was deleted after it was listed.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                other => other?,
-            }
+            // The entry may have been deleted after it was listed.
+            unless_absent(self.add(dir, &name, &as_path.join(&name), depth))?;
         }
         Ok(())
     }
