@@ -18,6 +18,7 @@ use rialto_data::model::access::Role;
 use rialto_data::model::health::HealthCheck;
 use rialto_data::model::task::TaskReport;
 use rialto_data::model::{Container, Health, TaskSpec};
+use rialto_node_base::sys::descriptor::path_of;
 use rialto_node_base::sys::process::Process;
 use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_storage::atomic_file::{self, Durability};
@@ -386,9 +387,8 @@ impl TaskDir {
     /// Runs `act` with a short path through a descriptor. A socket path is limited to 107 bytes, and the data
     /// directory's path may be longer.
     fn with_short_path<T>(&self, name: &str, act: impl FnOnce(PathBuf) -> io::Result<T>) -> io::Result<T> {
-        use std::os::fd::AsRawFd;
         let dir = File::open(&self.0)?;
-        act(format!("/proc/self/fd/{}/{name}", dir.as_raw_fd()).into())
+        act(path_of(&dir).join(name))
     }
 
     pub fn read_plan(&self) -> io::Result<Plan> {

@@ -22,6 +22,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::wait::waitpid;
 use nix::unistd::{Pid, pipe2};
 use rialto_data::model::Container;
+use rialto_node_base::sys::descriptor::path_of;
 use rialto_node_base::sys::process::Pidfd;
 use serde::{Deserialize, Serialize};
 
@@ -185,7 +186,7 @@ impl Users {
 
     /// Returns a path at which this process and its children can open the namespace.
     pub fn path(&self) -> PathBuf {
-        format!("/proc/self/fd/{}", self.namespace.as_raw_fd()).into()
+        path_of(&self.namespace)
     }
 }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `cgroup` | The cgroup hierarchies |
 //! | `delegation` | The cgroup subtree that systemd provides for tasks |
+//! | `descriptor` | Reaches files through their descriptors |
 //! | `freezer` | Pauses the processes of a cgroup |
 //! | `load` | The CPU and the memory that the host's processes use |
 //! | `memory` | The memory that tasks can still take |
@@ -15,6 +16,7 @@
 
 pub mod cgroup;
 pub mod delegation;
+pub mod descriptor;
 pub mod freezer;
 pub mod kernel;
 pub mod load;

@@ -5,12 +5,11 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use nix::libc;
 use rialto_storage::unless_absent;
+
+use super::descriptor::{open_dir, path_of};
 
 /// How often to retry when another process adds an entry just before a directory is removed. This amounts to seconds of
 /// work.
@@ -19,23 +18,23 @@ const REFILLED_MAX: usize = 100_000;
 /// Deletes a directory and its contents. It follows no symlink, even one that is created meanwhile.
 /// Entries may vanish, because another thread may be deleting the same tree.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
-    let top = open(path)?;
+    let top = open_dir(path)?;
     let (mut number, mut refilled) = (0_u64, 0);
     let mut is_empty = false;
     while !is_empty {
         is_empty = true;
-        for entry in fs::read_dir(within(&top))? {
+        for entry in fs::read_dir(path_of(&top))? {
             is_empty = false;
             let entry = entry?;
             if !entry.file_type()?.is_dir() {
                 unless_absent(fs::remove_file(entry.path()))?;
                 continue;
             }
-            let dir = match open(&entry.path()) {
+            let dir = match open_dir(&entry.path()) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 opened => opened?,
             };
-            for below in fs::read_dir(within(&dir))? {
+            for below in fs::read_dir(path_of(&dir))? {
                 let below = below?;
                 if below.file_type()?.is_dir() {
                     match fs::rename(below.path(), free_name(&top, &mut number)) {
@@ -64,20 +63,10 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     unless_absent(fs::remove_dir(path))
 }
 
-/// Opens a directory without following a symlink.
-pub(super) fn open(path: &Path) -> io::Result<File> {
-    File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)
-}
-
-/// Returns a path to an open directory that stays valid if it is moved.
-pub(super) fn within(dir: &File) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()))
-}
-
 fn free_name(top: &File, number: &mut u64) -> PathBuf {
     loop {
         *number += 1;
-        let name = within(top).join(format!(".{number}"));
+        let name = path_of(top).join(format!(".{number}"));
         if fs::symlink_metadata(&name).is_err() {
             return name;
         }
@@ -113,12 +102,12 @@ mod tests {
         fs::write(other.join("kept"), "").unwrap();
         fs::create_dir(top.join(".1")).unwrap();
         fs::write(top.join(".1/file"), "").unwrap();
-        let mut at = open(&top).unwrap();
+        let mut at = open_dir(&top).unwrap();
         for _ in 0..20_000 {
-            fs::create_dir(within(&at).join("d")).unwrap();
-            at = open(&within(&at).join("d")).unwrap();
+            fs::create_dir(path_of(&at).join("d")).unwrap();
+            at = open_dir(&path_of(&at).join("d")).unwrap();
         }
-        std::os::unix::fs::symlink(&other, within(&at).join("link")).unwrap();
+        std::os::unix::fs::symlink(&other, path_of(&at).join("link")).unwrap();
         drop(at);
         remove_tree(&top).unwrap();
         assert!(!top.exists() && other.join("kept").exists());

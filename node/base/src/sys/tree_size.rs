@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::remove_tree::{open, within};
+use super::descriptor::{open_dir, path_of};
 
 /// The number of levels whose directories stay open.
 const OPEN_LEVELS: usize = 32;
@@ -36,12 +36,12 @@ struct Level {
 
 /// Measures a directory. It follows no symlink, enters no other file system, and skips what disappears meanwhile.
 pub fn tree_size(path: &Path) -> io::Result<TreeSize> {
-    let mut dir = open(path)?;
+    let mut dir = open_dir(path)?;
     let mut walk = Walk { device: dir.metadata()?.dev(), ..Walk::default() };
     let (mut left, mut above) = (walk.list(&dir), Vec::<Level>::new());
     loop {
         if let Some(name) = left.pop() {
-            let Ok(below) = open(&within(&dir).join(name)) else { continue };
+            let Ok(below) = open_dir(&path_of(&dir).join(name)) else { continue };
             let (inode, parent) = (dir.metadata()?.ino(), std::mem::replace(&mut dir, below));
             let left = std::mem::replace(&mut left, walk.list(&dir));
             above.push(Level { dir: (above.len() < OPEN_LEVELS).then_some(parent), inode, left });
@@ -49,7 +49,7 @@ pub fn tree_size(path: &Path) -> io::Result<TreeSize> {
         }
         // If the directory was moved, its parent is lost, and the walk resumes at the first level that is open.
         let parent = |inode: u64| {
-            open(&within(&dir).join("..")).ok().filter(|up| up.metadata().is_ok_and(|found| found.ino() == inode))
+            open_dir(&path_of(&dir).join("..")).ok().filter(|up| up.metadata().is_ok_and(|found| found.ino() == inode))
         };
         let resumed = std::iter::from_fn(|| above.pop())
             .find_map(|level| Some((level.dir.or_else(|| parent(level.inode))?, level.left)));
@@ -72,7 +72,7 @@ impl Walk {
     /// Counts the entries of a directory, and returns the names of its subdirectories.
     fn list(&mut self, dir: &File) -> Vec<OsString> {
         let mut below = Vec::new();
-        for entry in fs::read_dir(within(dir)).into_iter().flatten().map_while(Result::ok) {
+        for entry in fs::read_dir(path_of(dir)).into_iter().flatten().map_while(Result::ok) {
             let Ok(found) = entry.metadata() else { continue };
             if found.is_dir() || found.nlink() == 1 || self.linked.insert(found.ino()) {
                 self.size.bytes += found.blocks() * 512;
@@ -118,16 +118,16 @@ mod tests {
         let around = tempfile::tempdir().unwrap();
         let top = around.path().join("top");
         fs::create_dir(&top).unwrap();
-        let (mut at, name) = (open(&top).unwrap(), "d".repeat(100));
+        let (mut at, name) = (open_dir(&top).unwrap(), "d".repeat(100));
         for _ in 0..100 {
-            for sibling in ["a", "z"].map(|sibling| within(&at).join(sibling)) {
+            for sibling in ["a", "z"].map(|sibling| path_of(&at).join(sibling)) {
                 fs::create_dir(&sibling).unwrap();
                 fs::write(sibling.join("file"), "").unwrap();
             }
-            fs::create_dir(within(&at).join(&name)).unwrap();
-            at = open(&within(&at).join(&name)).unwrap();
+            fs::create_dir(path_of(&at).join(&name)).unwrap();
+            at = open_dir(&path_of(&at).join(&name)).unwrap();
         }
-        write_noise(&within(&at).join("file"));
+        write_noise(&path_of(&at).join("file"));
         let size = tree_size(&top).unwrap();
         assert!(size.bytes >= MIB && size.files == 201, "{size:?}");
         remove_tree(&top).unwrap();

@@ -14,8 +14,8 @@ use fuser::{
     OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, WriteFlags,
 };
 use nix::libc;
+use rialto_node_base::sys::descriptor::path_of;
 
-use super::isolation::path_of;
 use super::{Device, IN_FLIGHT_MAX, REQUEST_BYTES_MAX, SECTOR, context, open};
 
 /// The threads that receive requests.

@@ -9,13 +9,14 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use nix::errno::Errno;
 use nix::libc;
+use rialto_node_base::sys::descriptor::path_of;
 
 /// Runs `work` on a thread that has only the standard streams of the process's descriptors.
 pub(super) fn isolated<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
@@ -33,11 +34,6 @@ fn isolated_while<T: Send>(work: impl FnOnce() -> io::Result<T> + Send, meanwhil
         meanwhile();
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
-}
-
-/// A path to a descriptor of the process. It also works on an isolated thread.
-pub(super) fn path_of(descriptor: &impl AsRawFd) -> PathBuf {
-    format!("/proc/self/fd/{}", descriptor.as_raw_fd()).into()
 }
 
 /// A reference to a mount, in the same descriptor table as `/dev/fuse`.

@@ -13,15 +13,11 @@ use nix::fcntl::AT_FDCWD;
 use nix::libc;
 use nix::sys::stat::{UtimensatFlags, futimens, utimensat};
 use nix::sys::time::TimeSpec;
+use rialto_node_base::sys::descriptor::path_of;
 use rialto_node_base::sys::xattr;
 use serde_bytes::ByteBuf;
 
 use super::format::{Attributes, malformed};
-
-/// A path to an open file or directory.
-pub fn path_of(open: &File) -> PathBuf {
-    format!("/proc/self/fd/{}", open.as_raw_fd()).into()
-}
 
 /// The path of an entry of an open directory. Only its last component may be a symlink.
 pub fn path_in(dir: &File, name: &[u8]) -> io::Result<PathBuf> {
@@ -39,10 +35,6 @@ pub fn names(dir: &File) -> io::Result<Vec<OsString>> {
 /// Refers to an entry without opening it, so that a device or a pipe is not touched.
 pub fn locate(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path)
-}
-
-pub fn open_dir(path: &Path) -> io::Result<File> {
-    File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)
 }
 
 pub fn modified(found: &Metadata) -> (i64, i64) {

@@ -14,10 +14,11 @@ use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::sys::statvfs::fstatvfs;
 use nix::unistd::syncfs;
 use rialto_data::base::ids::VolumeId;
+use rialto_node_base::sys::descriptor::open_dir;
 use serde_bytes::ByteBuf;
 use tokio::sync::mpsc;
 
-use super::entry::{self, names, open_dir, path_in, set_attributes, set_attributes_at, with_path, write_back};
+use super::entry::{self, names, path_in, set_attributes, set_attributes_at, with_path, write_back};
 use super::format::{BLOCK_BYTES_MAX, Batch, DEPTH_MAX, Hash, Step, malformed, next_step};
 use crate::mounts::clear;
 use crate::volumes::{ARRIVING, DATA, VolumeStore, lock_restore};

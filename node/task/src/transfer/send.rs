@@ -11,10 +11,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::fcntl::readlinkat;
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, fstatfs};
+use rialto_node_base::sys::descriptor::{open_dir, path_of};
 use serde_bytes::ByteBuf;
 use tokio::sync::mpsc;
 
-use super::entry::{attributes, locate, names, open_dir, path_in, path_of, with_path};
+use super::entry::{attributes, locate, names, path_in, with_path};
 use super::format::{BLOCK_BYTES_MAX, Batch, DEPTH_MAX, Hash, Step};
 use super::send_file::SentFile;
 

@@ -7,9 +7,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
+use rialto_node_base::sys::descriptor::path_of;
 use serde_bytes::ByteBuf;
 
-use super::entry::{attributes, modified, path_of, write_back};
+use super::entry::{attributes, modified, write_back};
 use super::format::{Hash, Step};
 use super::send::Output;
 
