@@ -105,8 +105,3 @@ impl Layout {
         Some(Process { pid: pid.parse().ok()?, start_time: start_time.parse().ok()? })
     }
 }
-
-/// Makes the creation, renaming or removal of `path` durable.
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(path.parent().ok_or(io::ErrorKind::InvalidInput)?)?.sync_all()
-}

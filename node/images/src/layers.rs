@@ -6,7 +6,6 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -154,7 +153,7 @@ impl Images {
         if marks.is_empty() {
             return Ok(());
         }
-        sync_filesystem(&self.0.dir)?;
+        nix::unistd::syncfs(File::open(&self.0.dir)?)?;
         for mark in marks {
             // Another image with the same layer removed the marker first.
             unless_absent(fs::remove_file(mark))?;
@@ -172,11 +171,4 @@ pub(super) fn possible_names(ids: &[Digest]) -> Vec<[String; 2]> {
         [id, &*below.insert(chain)].map(|digest| digest.hex()[..32].to_owned())
     };
     ids.iter().map(names).collect()
-}
-
-fn sync_filesystem(path: &Path) -> io::Result<()> {
-    let dir = File::open(path)?;
-    // SAFETY: the descriptor is open.
-    nix::errno::Errno::result(unsafe { nix::libc::syncfs(dir.as_raw_fd()) })?;
-    Ok(())
 }

@@ -11,6 +11,7 @@ use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::Pidfd;
 use rialto_node_base::sys::remove_tree::remove_tree;
 use rialto_node_process::launch::{self, LAST_WORDS_MAX};
+use rialto_storage::atomic_file::sync_parent;
 use rialto_storage::unless_absent;
 use tokio::process::Child;
 use tracing::warn;
@@ -18,7 +19,7 @@ use tracing::warn;
 use super::Settings;
 use crate::control::{self, EXIT_FULL, EXIT_MISSING, Request};
 use crate::frontend;
-use crate::layout::{Layout, SOCKET, sync_parent};
+use crate::layout::{Layout, SOCKET};
 use crate::tasks::Tasks;
 
 /// How long a process may take to flush and unmount its volume, and then to die of SIGKILL.

@@ -43,13 +43,14 @@ use rialto_node_process::inside::{detach, exit};
 
 use crate::control::{EXIT_FULL, EXIT_MISSING};
 use crate::disk::FileDisk;
-use crate::layout::{Layout, sync_parent};
+use crate::layout::Layout;
 use engine::Engine;
 use front::Front;
 use identity::Identity;
 use links::Links;
 use outbox::Outbox;
 use readers::Readers;
+use rialto_storage::atomic_file::sync_parent;
 
 const STACK_BYTES: usize = 1 << 20;
 
