@@ -4,6 +4,8 @@ use std::fs;
 use std::io;
 use std::time::Duration;
 
+use nix::sys::wait::{WaitStatus, waitpid};
+use nix::unistd::Pid;
 pub use rialto_node_process::pidfd::Pidfd;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +43,19 @@ impl Process {
 pub fn parent(pid: i32) -> Option<i32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
+}
+
+/// Waits for a child that has not been reaped, and returns its exit code as a shell would.
+pub fn reap(child: Pid) -> i32 {
+    loop {
+        match waitpid(child, None) {
+            Ok(WaitStatus::Exited(_, code)) => return code,
+            Ok(WaitStatus::Signaled(_, signal, _)) => return 128 + signal as i32,
+            Ok(_) | Err(nix::errno::Errno::EINTR) => {}
+            // Unreachable: only this process can reap its child, and it has not.
+            Err(_) => return 255,
+        }
+    }
 }
 
 /// Parses a bit mask, such as `CapEff` or `SigCgt`, from the text of `/proc/PID/status`.

@@ -9,11 +9,10 @@ use libcontainer::oci_spec::runtime as oci;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, fchown, pipe2};
 use rialto_data::api::ErrorCode;
 use rialto_data::api::session::{Exec, FRAME_BYTES_MAX, Failed, Frame};
-use rialto_node_base::sys::process::Pidfd;
+use rialto_node_base::sys::process::{Pidfd, reap};
 use rialto_node_task::passwd;
 
 use super::frames::{Connection, Received};
@@ -62,7 +61,7 @@ pub fn run(entered: &Entered, exec: &Exec, is_check: bool, connection: &mut Conn
         // The streams stay open, because closing them could end the first process and release the others.
         (Relayed::ClientGone, None) => Check { reaper: pid.as_raw(), cgroup: entered.plan.cgroup.clone() }.kill(&pidfd),
     }
-    let code = wait(pid);
+    let code = reap(pid);
     let startup_error = startup_error(&error_reader);
     if !startup_error.is_empty() {
         let _ = connection.send(&Frame::ErrorOutput(format!("rialto: {startup_error}\n").into_bytes()));
@@ -291,17 +290,6 @@ impl Ends {
             Err(error) => matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted),
         });
         any
-    }
-}
-
-fn wait(pid: Pid) -> i32 {
-    loop {
-        match waitpid(pid, None) {
-            Ok(WaitStatus::Exited(_, code)) => return code,
-            Ok(WaitStatus::Signaled(_, signal, _)) => return 128 + signal as i32,
-            Ok(_) | Err(nix::errno::Errno::EINTR) => {}
-            Err(_) => return 255,
-        }
     }
 }
 

@@ -21,7 +21,7 @@ mod frames;
 mod join;
 mod reaper;
 mod session_processes;
-mod terminal;
+pub(super) mod terminal;
 mod volume;
 
 use std::ffi::OsString;

@@ -5,15 +5,15 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::libc;
 use rialto_data::api::session::{Decoder, Frame, Open, Size};
 use rialto_node_task::log_file::Stream;
+
+use crate::enter::terminal;
 
 /// The most output to buffer for a slow client.
 const OUT_BYTES_MAX: usize = 1 << 20;
@@ -148,9 +148,7 @@ impl AttachedClients {
 
     fn resize(&self, size: Size) {
         let Some(terminal) = &self.terminal else { return };
-        let size = libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
-        // SAFETY: the request reads one `winsize`.
-        let _ = Errno::result(unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) });
+        let _ = terminal::resize(terminal, size);
     }
 
     /// Writes as much buffered input as the task accepts.

@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::Pid;
-use rialto_node_base::sys::process::{Pidfd, mask};
+use rialto_node_base::sys::process::{Pidfd, mask, reap};
 
 use super::attach::AttachedClients;
 use super::control_server::{Action, ControlServer};
@@ -67,7 +66,7 @@ impl EventLoop<'_> {
             self.attached.serve().into_iter().for_each(|signal| self.signal(signal));
             // Check this last, so that every client connected by now learns that the task ran, however briefly.
             if ended {
-                let code = self.exit_code();
+                let code = reap(self.init);
                 self.attached.send_exit(code);
                 return (code, expired);
             }
@@ -148,18 +147,6 @@ impl EventLoop<'_> {
         let pid = first()?;
         // Open the pidfd first and verify afterwards, because the PID could be reused.
         Pidfd::of(pid).ok().filter(|_| first() == Some(pid))
-    }
-
-    fn exit_code(&self) -> i32 {
-        loop {
-            match waitpid(self.init, None) {
-                Ok(WaitStatus::Exited(_, code)) => return code,
-                Ok(WaitStatus::Signaled(_, signal, _)) => return 128 + signal as i32,
-                Ok(_) | Err(nix::errno::Errno::EINTR) => {}
-                // Unreachable: only this process can reap its child, and it has not.
-                Err(_) => return 255,
-            }
-        }
     }
 }
 
