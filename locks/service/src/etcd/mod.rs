@@ -26,6 +26,7 @@ mod watch;
 pub use fuzz_entry::reencode_json;
 
 use std::convert::Infallible;
+use std::future::ready;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -41,9 +42,10 @@ use rialto_linger::RequestBody;
 use rialto_locks::RequestError;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
-use tonic::server::{Grpc, ServerStreamingService, StreamingService, UnaryService};
+use tonic::server::{Grpc, UnaryService};
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
+use tower::service_fn;
 
 use crate::Group;
 use crate::reserved::Rejection;
@@ -221,23 +223,11 @@ where
     A: Message + Default + 'static,
     F: Fn(Streaming<Q>) -> ResponseStream<A> + Send,
 {
-    struct Both<F>(F);
-    impl<Q, A, F> StreamingService<Q> for Both<F>
-    where
-        F: Fn(Streaming<Q>) -> ResponseStream<A>,
-        A: Send + 'static,
-    {
-        type Response = A;
-        type ResponseStream = ResponseStream<A>;
-        type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<ResponseStream<A>>, Status>> + Send>>;
-
-        fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> Self::Future {
-            let answers = (self.0)(request.into_inner());
-            Box::pin(async move { Ok(tonic::Response::new(answers)) })
-        }
-    }
+    let service = service_fn(move |request: tonic::Request<Streaming<Q>>| {
+        ready(Ok::<_, Status>(tonic::Response::new(answer(request.into_inner()))))
+    });
     let mut grpc = Grpc::new(ProstCodec::<A, Q>::default()).max_decoding_message_size(REQUEST_BYTES_MAX);
-    grpc.streaming(Both(answer), request).await
+    grpc.streaming(service, request).await
 }
 
 async fn observing<Q, A, F>(request: Request<RequestBody>, answer: F) -> Response<Body>
@@ -246,23 +236,11 @@ where
     A: Message + Default + 'static,
     F: Fn(Q) -> ResponseStream<A> + Send,
 {
-    struct Out<F>(F);
-    impl<Q, A, F> ServerStreamingService<Q> for Out<F>
-    where
-        F: Fn(Q) -> ResponseStream<A>,
-        A: Send + 'static,
-    {
-        type Response = A;
-        type ResponseStream = ResponseStream<A>;
-        type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<ResponseStream<A>>, Status>> + Send>>;
-
-        fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
-            let answers = (self.0)(request.into_inner());
-            Box::pin(async move { Ok(tonic::Response::new(answers)) })
-        }
-    }
+    let service = service_fn(move |request: tonic::Request<Q>| {
+        ready(Ok::<_, Status>(tonic::Response::new(answer(request.into_inner()))))
+    });
     let mut grpc = Grpc::new(ProstCodec::<A, Q>::default()).max_decoding_message_size(REQUEST_BYTES_MAX);
-    grpc.server_streaming(Out(answer), request).await
+    grpc.server_streaming(service, request).await
 }
 
 /// The error for a peer that is shutting down. Clients react by switching to another endpoint.
