@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -155,7 +155,7 @@ impl Images {
         }
         nix::unistd::syncfs(File::open(&self.0.dir)?)?;
         for mark in marks {
-            // Another image with the same layer removed the marker first.
+            // Another image with the same layer may have removed the marker first.
             unless_absent(fs::remove_file(mark))?;
         }
         Ok(())

@@ -25,8 +25,7 @@ use rialto_data::model::Volume;
 use rialto_data::model::namespace::unqualify;
 use rialto_data::model::volume_scan::VolumeScan;
 use rialto_storage::atomic_file::{self, Durability, sync_parent};
-use rialto_storage::state_file;
-use rialto_storage::unless_absent;
+use rialto_storage::{state_file, unless_absent};
 
 use crate::block;
 use crate::mounts::clear;

@@ -40,6 +40,7 @@ use rialto_data::base::ids::PeerId;
 use rialto_node_base::identity::random;
 use rialto_node_mirror::store::{self, Store};
 use rialto_node_process::inside::{detach, exit};
+use rialto_storage::atomic_file::sync_parent;
 
 use crate::control::{EXIT_FULL, EXIT_MISSING};
 use crate::disk::FileDisk;
@@ -50,7 +51,6 @@ use identity::Identity;
 use links::Links;
 use outbox::Outbox;
 use readers::Readers;
-use rialto_storage::atomic_file::sync_parent;
 
 const STACK_BYTES: usize = 1 << 20;
 

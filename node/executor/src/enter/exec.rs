@@ -9,7 +9,7 @@ use libcontainer::oci_spec::runtime as oci;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::unistd::{Pid, fchown, pipe2};
+use nix::unistd::{fchown, pipe2};
 use rialto_data::api::ErrorCode;
 use rialto_data::api::session::{Exec, FRAME_BYTES_MAX, Failed, Frame};
 use rialto_node_base::sys::process::{Pidfd, reap};
