@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use rialto_node_mirror::{Input, Reply, Request, Step};
+use rialto_primitives::Backoff;
 use tracing::{info, warn};
 
 use super::Driver;
@@ -22,7 +23,7 @@ const TRIM_PERIOD: Duration = Duration::from_secs(24 * 3600);
 /// The first trim comes sooner, so that a machine that restarts daily has one too.
 const FIRST_TRIM: Duration = Duration::from_secs(3600);
 /// The searches for SQLite's files begin at the first period, and double up to the second.
-const SEARCH_PERIODS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(3600));
+const SEARCH_PERIODS: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(3600));
 /// How long a task may take from its attachment to its first process.
 const START_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long another user may take to lock the volume.
@@ -49,7 +50,7 @@ struct Mount {
     pending_size: Option<u64>,
     next_trim: Instant,
     next_search: Instant,
-    search_period: Duration,
+    search_periods: Backoff,
 }
 
 #[derive(Default)]
@@ -178,9 +179,10 @@ impl Driver {
     fn mount(&'static self, size: u64, format: bool) -> io::Result<Mount> {
         let options = Options { size, format, sync: self.engine.is_sync_always(), ..Options::default() };
         let mounted = frontend::mount(Arc::new(Image(self)), &self.layout.mount_point(), options)?;
-        let (now, search_period) = (Instant::now(), SEARCH_PERIODS.0);
-        let (next_trim, next_search) = (now + FIRST_TRIM, now + search_period);
-        Ok(Mount { mounted, options, pending_size: None, next_trim, next_search, search_period })
+        let now = Instant::now();
+        let mut search_periods = SEARCH_PERIODS;
+        let next_search = now + search_periods.fail();
+        Ok(Mount { mounted, options, pending_size: None, next_trim: now + FIRST_TRIM, next_search, search_periods })
     }
 
     /// No task may outlive its mount.
@@ -220,8 +222,7 @@ impl Driver {
         }
         let now = Instant::now();
         if now >= mount.next_search {
-            mount.search_period = (mount.search_period * 2).min(SEARCH_PERIODS.1);
-            mount.next_search = now + mount.search_period;
+            mount.next_search = now + mount.search_periods.fail();
             let has_sqlite_wal = mount.mounted.has_sqlite_wal();
             self.outbox.reports(|reports| reports.has_sqlite_wal = has_sqlite_wal);
         }
@@ -268,7 +269,8 @@ impl Driver {
         };
         self.front.tasks.add(&cgroup)?;
         lock(&self.front.users).starting.insert(cgroup, Starting { since: Instant::now(), is_doomed: false });
-        (mount.search_period, mount.next_search) = (SEARCH_PERIODS.0, Instant::now() + SEARCH_PERIODS.0);
+        mount.search_periods.reset();
+        mount.next_search = Instant::now() + mount.search_periods.fail();
         self.announce_task();
         Ok(())
     }
