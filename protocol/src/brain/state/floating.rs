@@ -1,6 +1,5 @@
 //! Applies the records of floating addresses.
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use super::State;
@@ -8,7 +7,7 @@ use super::applied::Applied;
 use super::apply::{checked, unreadable};
 use crate::base::ids::PeerId;
 use crate::brain::context::Context;
-use crate::ledger::index::floating::ByAddress;
+use crate::ledger::index::set_by_owner;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::model::floating::{Listing, Report, parse_address};
 
@@ -23,21 +22,10 @@ impl State {
         let address = parse_address(&key.id).ok().or_else(|| unreadable(cx, owner))?;
         let all = Arc::make_mut(&mut self.index.floating);
         if key.kind == Kind::FLOATING_ADDRESS {
-            put(&mut all.listings, address, owner, checked(cx, owner, value, |_: &Listing| true)?);
+            set_by_owner(&mut all.listings, address, owner, checked(cx, owner, value, |_: &Listing| true)?);
         } else {
-            put(&mut all.reports, address, owner, checked(cx, owner, value, |_: &Report| true)?);
+            set_by_owner(&mut all.reports, address, owner, checked(cx, owner, value, |_: &Report| true)?);
         }
         Some(Applied::Floating)
-    }
-}
-
-fn put<T>(all: &mut ByAddress<T>, address: Ipv4Addr, owner: PeerId, value: Option<T>) {
-    let owners = all.entry(address).or_default();
-    match value {
-        Some(value) => owners.insert(owner, value),
-        None => owners.remove(&owner),
-    };
-    if owners.is_empty() {
-        all.remove(&address);
     }
 }

@@ -1,6 +1,5 @@
 //! Applies the records of machine pools.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::State;
@@ -8,6 +7,7 @@ use super::applied::Applied;
 use super::apply::checked;
 use crate::base::ids::PeerId;
 use crate::brain::context::Context;
+use crate::ledger::index::set_by_owner;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::model::machine_pool::{Pool, PoolReport};
 
@@ -22,21 +22,10 @@ impl State {
         let (all, name) = (Arc::make_mut(&mut self.index.pools), &*key.id);
         if key.kind == Kind::POOL {
             let is_valid = |pool: &Pool| pool.spec.name == name && pool.spec.fault().is_none();
-            put(&mut all.definitions, name, owner, checked(cx, owner, value, is_valid)?);
+            set_by_owner(&mut all.definitions, name.into(), owner, checked(cx, owner, value, is_valid)?);
         } else {
-            put(&mut all.reports, name, owner, checked(cx, owner, value, PoolReport::is_valid)?);
+            set_by_owner(&mut all.reports, name.into(), owner, checked(cx, owner, value, PoolReport::is_valid)?);
         }
         Some(Applied::Pool)
-    }
-}
-
-fn put<T>(all: &mut BTreeMap<String, BTreeMap<PeerId, T>>, name: &str, owner: PeerId, value: Option<T>) {
-    let owners = all.entry(name.into()).or_default();
-    match value {
-        Some(value) => owners.insert(owner, value),
-        None => owners.remove(&owner),
-    };
-    if owners.is_empty() {
-        all.remove(name);
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::set_by_owner;
 use crate::base::ids::{PeerId, VolumeId};
 use crate::model::app::is_dns_label;
 use crate::model::namespace::stored_fault;
@@ -45,14 +46,7 @@ pub struct AwaitedVolumes(BTreeMap<String, BTreeMap<PeerId, AwaitedVolume>>);
 impl AwaitedVolumes {
     /// Indexes a record, or removes it if `volume` is `None`.
     pub fn take(&mut self, owner: PeerId, name: &str, volume: Option<AwaitedVolume>) {
-        let records = self.0.entry(name.to_string()).or_default();
-        match volume {
-            Some(volume) => drop(records.insert(owner, volume)),
-            None => drop(records.remove(&owner)),
-        }
-        if records.is_empty() {
-            self.0.remove(name);
-        }
+        set_by_owner(&mut self.0, name.into(), owner, volume);
     }
 
     /// The volume with this name, if it still awaits its data.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::set_by_owner;
 use crate::base::ids::PeerId;
 use crate::model::backup_record::BackupRecord;
 
@@ -13,14 +14,7 @@ pub struct BackupRecords(BTreeMap<String, BTreeMap<PeerId, BackupRecord>>);
 impl BackupRecords {
     /// Indexes a record, or removes it if `record` is `None`.
     pub fn take(&mut self, owner: PeerId, name: &str, record: Option<BackupRecord>) {
-        let records = self.0.entry(name.to_string()).or_default();
-        match record {
-            Some(record) => drop(records.insert(owner, record)),
-            None => drop(records.remove(&owner)),
-        }
-        if records.is_empty() {
-            self.0.remove(name);
-        }
+        set_by_owner(&mut self.0, name.into(), owner, record);
     }
 
     /// The winning record of a name, and its owner.

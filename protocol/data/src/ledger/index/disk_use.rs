@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::LedgerIndex;
 use super::copies::BlockVolume;
+use super::set_by_owner;
 use crate::base::ids::PeerId;
 use crate::model::disk_use::DiskUse;
 use crate::model::namespace::unqualify;
@@ -17,14 +18,7 @@ pub struct DiskUses(BTreeMap<String, BTreeMap<PeerId, DiskUse>>);
 impl DiskUses {
     /// Indexes a record, or removes it if `record` is `None`.
     pub fn take(&mut self, owner: PeerId, namespace: &str, record: Option<DiskUse>) {
-        let machines = self.0.entry(namespace.into()).or_default();
-        match record {
-            Some(record) => machines.insert(owner, record),
-            None => machines.remove(&owner),
-        };
-        if machines.is_empty() {
-            self.0.remove(namespace);
-        }
+        set_by_owner(&mut self.0, namespace.into(), owner, record);
     }
 
     pub fn get(&self, namespace: &str, owner: &PeerId) -> Option<&DiskUse> {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::set_by_owner;
 use crate::base::ids::{ClusterId, InvitationId, PeerId};
 
 /// The value of an `invitation` record. Its key is the invitation's ID in hexadecimal, and its owner is the inviter.
@@ -86,14 +87,7 @@ impl<K, V> Default for ByOwner<K, V> {
 impl<K: Ord + Copy, V> ByOwner<K, V> {
     /// Indexes a value, or removes it if it is `None`.
     pub fn set(&mut self, key: K, owner: PeerId, value: Option<V>) {
-        let values = self.0.entry(key).or_default();
-        match value {
-            Some(value) => drop(values.insert(owner, value)),
-            None => drop(values.remove(&owner)),
-        }
-        if values.is_empty() {
-            self.0.remove(&key);
-        }
+        set_by_owner(&mut self.0, key, owner, value);
     }
 
     /// Every owner's value for a key.

@@ -633,3 +633,16 @@ fn entry<'a, K: Ord + Clone, V: Default>(map: &'a mut BTreeMap<K, V>, key: &K) -
 pub use self::{
     DecodedValue as Reading, LedgerIndex as Readings, ReceivedClockReport as Heard, SuspicionRecord as Verdict,
 };
+
+/// Sets one owner's value for a key, or removes it if `value` is `None`. A key without values is removed too.
+#[doc(hidden)]
+pub fn set_by_owner<K: Ord, V>(all: &mut BTreeMap<K, BTreeMap<PeerId, V>>, key: K, owner: PeerId, value: Option<V>) {
+    if let Some(value) = value {
+        all.entry(key).or_default().insert(owner, value);
+    } else if let Some(owners) = all.get_mut(&key) {
+        owners.remove(&owner);
+        if owners.is_empty() {
+            all.remove(&key);
+        }
+    }
+}

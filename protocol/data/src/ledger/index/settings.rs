@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::LedgerIndex;
+use super::set_by_owner;
 use crate::base::ids::PeerId;
 use crate::model::setting::{CLUSTER, Entry, scope_and_name};
 
@@ -18,14 +19,7 @@ pub struct Entries(BTreeMap<String, Owners>);
 impl Entries {
     /// Indexes a record, or removes it if `entry` is `None`.
     pub fn apply(&mut self, owner: PeerId, key: &str, entry: Option<Entry>) {
-        let owners = self.0.entry(key.into()).or_default();
-        match entry {
-            Some(entry) => owners.insert(owner, Arc::new(entry)),
-            None => owners.remove(&owner),
-        };
-        if owners.is_empty() {
-            self.0.remove(key);
-        }
+        set_by_owner(&mut self.0, key.into(), owner, entry.map(Arc::new));
     }
 
     pub fn get(&self, key: &str) -> Option<&Owners> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::set_by_owner;
 use crate::base::ids::{AppId, PeerId};
 use crate::model::sleep::SleepRecord;
 
@@ -13,14 +14,7 @@ pub struct SleepRecords(BTreeMap<AppId, BTreeMap<PeerId, SleepRecord>>);
 impl SleepRecords {
     /// Indexes a record, or removes it if `record` is `None`.
     pub fn take(&mut self, owner: PeerId, app: &AppId, record: Option<SleepRecord>) {
-        let stewards = self.0.entry(app.clone()).or_default();
-        match record {
-            Some(record) => stewards.insert(owner, record),
-            None => stewards.remove(&owner),
-        };
-        if stewards.is_empty() {
-            self.0.remove(app);
-        }
+        set_by_owner(&mut self.0, app.clone(), owner, record);
     }
 
     /// The record that applies to an app.
