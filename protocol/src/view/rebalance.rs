@@ -122,7 +122,6 @@ impl View<'_> {
     }
 
     fn service_of(&self, task: &crate::base::ids::TaskId) -> Option<&ServiceSpec> {
-        let document = self.brain.documents().get(&task.app).filter(|document| !document.deleted)?;
-        document.spec.services.get(&task.service)
+        self.brain.state().desired_service(&task.app, &task.service)
     }
 }

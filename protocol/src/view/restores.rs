@@ -134,8 +134,7 @@ impl View<'_> {
 
     /// The service of a task, unless it was removed or no longer has the task's slot.
     pub(super) fn service_wanting(&self, task: &TaskId) -> Option<&ServiceSpec> {
-        let document = self.brain.documents().get(&task.app).filter(|document| !document.deleted)?;
-        document.spec.services.get(&task.service).filter(|spec| match spec.mode {
+        self.brain.state().desired_service(&task.app, &task.service).filter(|spec| match spec.mode {
             Mode::Global => spec.replicas > 0,
             Mode::Replicated => is_apart(&task.slot) || array::is_own(&task.slot, spec.replicas),
         })

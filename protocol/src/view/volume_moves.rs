@@ -116,8 +116,7 @@ impl View<'_> {
 
     /// Whether a task of a long-running service has not run on a machine since its volumes arrived there.
     fn is_pending_on(&self, task: &TaskId, machine: &PeerId) -> bool {
-        let document = self.brain.documents().get(&task.app).filter(|document| !document.deleted);
-        let service = document.and_then(|document| document.spec.services.get(&task.service));
+        let service = self.brain.state().desired_service(&task.app, &task.service);
         let claims = self.brain.index().slots(&task.app, &task.service).and_then(|slots| slots.get(&task.slot));
         let latest = claims.into_iter().flatten().max_by_key(|entry| entry.claim.attempt);
         let is_desired = |service: &ServiceSpec| {

@@ -124,7 +124,7 @@ impl Agent {
 fn shows_last_run(env: &Env, claim: &Claim, deciding: &mut BTreeMap<(AppId, String), Option<String>>) -> bool {
     let TaskId { app, service, slot } = &claim.task;
     let find = || {
-        let spec = env.state.documents().get(app).filter(|document| !document.deleted)?.spec.services.get(service);
+        let spec = env.state.desired_service(app, service);
         let (spec, slots) = (spec.filter(|spec| spec.schedule.is_some())?, env.state.index().slots(app, service)?);
         Some(last_result(spec, slots, env.majority_now().wall)?.claim.task.slot.clone())
     };

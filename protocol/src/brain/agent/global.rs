@@ -69,7 +69,6 @@ impl Agent {
 /// Whether a claim belongs to a long-running global service that is still desired.
 fn is_global(env: &Env, mine: &LocalClaim) -> bool {
     let task = &mine.claim.task;
-    let document = env.state.documents().get(&task.app).filter(|document| !document.deleted);
-    let service = document.and_then(|document| document.spec.services.get(&task.service));
+    let service = env.state.desired_service(&task.app, &task.service);
     service.is_some_and(|service| service.mode == Mode::Global && service.replicas > 0 && !service.is_batch())
 }

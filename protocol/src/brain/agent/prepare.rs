@@ -118,8 +118,7 @@ impl Agent {
 
     /// Obtains what a task needs at its steward's request, and earmarks nothing.
     pub(in crate::brain) fn prefetch(&mut self, env: &mut Env, steward: &PeerId, task: &TaskId) {
-        let document = env.state.documents().get(&task.app).filter(|document| !document.deleted);
-        let Some(service) = document.and_then(|document| document.spec.services.get(&task.service)) else { return };
+        let Some(service) = env.state.desired_service(&task.app, &task.service) else { return };
         if env.is_plausible_steward(&task.app, steward)
             && unallowed(&service.container.asks(), &self.bidder.allows).is_none()
             && !service.container.mounts.has_named()

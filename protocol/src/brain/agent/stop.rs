@@ -214,8 +214,7 @@ impl Agent {
 /// its app was removed.
 fn leaves_no_work(env: &Env, mine: &LocalClaim) -> bool {
     let task = &mine.claim.task;
-    let document = env.state.documents().get(&task.app).filter(|document| !document.deleted);
-    let service = document.and_then(|document| document.spec.services.get(&task.service));
+    let service = env.state.desired_service(&task.app, &task.service);
     mine.started && !service.is_some_and(ServiceSpec::is_batch)
 }
 

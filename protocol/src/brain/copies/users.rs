@@ -32,8 +32,7 @@ pub(super) fn users_of<'a>(agent: &'a Agent, id: &VolumeId, ties: &Ties) -> Vec<
 pub(super) fn unfinished_work(env: &Env, users: &[&Claim]) -> Option<String> {
     let runs_once = |claim: &&&Claim| {
         let task = &claim.task;
-        let document = env.state.documents().get(&task.app).filter(|document| !document.deleted);
-        let service = document.and_then(|document| document.spec.services.get(&task.service));
+        let service = env.state.desired_service(&task.app, &task.service);
         let is_work =
             task.app.is_framework() || service.is_some_and(|one: &ServiceSpec| one.is_batch() || one.runs_once());
         is_work && claim.state < ClaimState::Stopping

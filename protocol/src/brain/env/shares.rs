@@ -139,7 +139,7 @@ impl Env {
         index.queues.of(namespace).take(most).filter_map(move |entry| {
             let (_, app, service, steward) = entry;
             // A record that its steward lost in a repair of its ledger can outlive the app.
-            self.state.documents().get(app).filter(|document| !document.deleted)?.spec.services.get(service)?;
+            self.state.desired_service(app, service)?;
             let record =
                 index.stewardships.get(app)?.get(steward).filter(|_| self.steward_of(app) == Some(*steward))?;
             Some((entry, record.pending.iter().find(|pending| pending.service == *service)?))

@@ -69,8 +69,7 @@ pub(super) fn group_of(env: &Env, agent: &Agent, first: &str) -> Result<Group, R
 
 /// The current specification of a task's service, unless it was removed.
 pub(super) fn desired_service<'a>(env: &'a Env, task: &TaskId) -> Option<&'a ServiceSpec> {
-    let document = env.state.documents().get(&task.app).filter(|document| !document.deleted)?;
-    document.spec.services.get(&task.service)
+    env.state.desired_service(&task.app, &task.service)
 }
 
 fn live_claims(agent: &Agent) -> impl Iterator<Item = &LocalClaim> {

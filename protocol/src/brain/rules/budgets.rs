@@ -21,8 +21,7 @@ pub(crate) fn budget_of(env: &Env, app: &AppId, service: &str) -> Option<Budget>
     if app.is_framework() {
         return None;
     }
-    let document = env.state.documents().get(app).filter(|document| !document.deleted)?;
-    let spec = document.spec.services.get(service)?;
+    let spec = env.state.desired_service(app, service)?;
     let budget = Budget { replicas: spec.replicas, max_unavailable: spec.rollout.max_unavailable? };
     let namespace = env.state.index().namespaces.get(&app.namespace);
     namespace.is_none_or(|namespace| namespace.policy.allows(DISRUPTION_BUDGET)).then_some(budget)

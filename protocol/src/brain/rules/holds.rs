@@ -172,7 +172,7 @@ pub(in crate::brain) fn need_on(machine: &Machine, spec: &ServiceSpec, need: &Re
 
 /// The current definition of a service of an existing app.
 pub(in crate::brain) fn spec_of<'a>(env: &'a Env, app: &AppId, service: &str) -> Option<&'a ServiceSpec> {
-    env.state.documents().get(app).filter(|document| !document.deleted)?.spec.services.get(service)
+    env.state.desired_service(app, service)
 }
 
 /// Whether a long-running service has tasks that can run only on this machine.

@@ -106,6 +106,11 @@ impl State {
         self.index.has_change(app, &RecordKey { kind: Kind::CHANGE, id: change.hex().into() })
     }
 
+    /// The current specification of a service, unless it or its app was removed.
+    pub(crate) fn desired_service(&self, app: &AppId, service: &str) -> Option<&ServiceSpec> {
+        self.documents.get(app).filter(|document| !document.deleted)?.spec.services.get(service)
+    }
+
     /// A service's rollout progress, from the latest report of any steward.
     pub(crate) fn progress_of(&self, app: &AppId, service: &str) -> Option<Progress> {
         let records = self.index.stewardships.get(app)?.values();

@@ -189,8 +189,7 @@ impl Steward {
 
 /// The policy and the size of a service. `None` if it does not autoscale or is stopped.
 pub(crate) fn autoscaling(env: &Env, app: &AppId, service: &str) -> Option<(Autoscale, u32)> {
-    let document = env.state.documents().get(app).filter(|document| !document.deleted)?;
-    let spec = document.spec.services.get(service).filter(|spec| spec.replicas > 0)?;
+    let spec = env.state.desired_service(app, service).filter(|spec| spec.replicas > 0)?;
     Some((spec.autoscale?, spec.replicas))
 }
 
