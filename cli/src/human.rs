@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use rialto_primitives::{decimal, parse_duration_ms};
+pub use rialto_protocol::model::format::count;
 
 /// Formats bytes in the largest unit that gives at least 1: `64 MiB`, `1.5 GiB`.
 pub fn bytes(bytes: u64) -> String {
@@ -104,11 +105,6 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         ms if ms > 366 * 86_400_000 => Err(format!("'{text}' is longer than a year")),
         ms => Ok(Duration::from_millis(ms)),
     }
-}
-
-/// Formats a count with its noun: `1 task`, `2 tasks`.
-pub fn count(number: u64, noun: &str) -> String {
-    if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
 
 #[cfg(test)]

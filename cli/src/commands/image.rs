@@ -7,6 +7,7 @@ mod save;
 use rialto_client::Client;
 use rialto_protocol::api::{FreedRow, ImageDetail, ImageRow, ObjectKind};
 use rialto_protocol::model::health::HealthTest;
+use rialto_protocol::model::images::short;
 
 use super::in_use::Removal;
 use crate::args::{Format, Image};
@@ -128,8 +129,4 @@ fn check(test: &HealthTest) -> String {
         HealthTest::Https { port, path } => format!("https://:{port}{path}"),
         HealthTest::Tcp { port } => format!("tcp://:{port}"),
     }
-}
-
-fn short(digest: &str) -> String {
-    digest.trim_start_matches("sha256:").chars().take(12).collect()
 }

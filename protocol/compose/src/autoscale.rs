@@ -4,10 +4,10 @@ use super::extension::duration;
 use super::keys;
 use super::parse::{Reader, join};
 use super::quantity::shown;
+use super::service::replicas;
 use super::tree::Node;
 use crate::model::ServiceSpec;
 use crate::model::autoscale::{Autoscale, CPU_PERCENT_DEFAULT, CPU_PERCENT_MAX, REQUESTS_MAX, SCALE_DOWN_DELAY_MS_MAX};
-use crate::model::limits::REPLICAS_MAX;
 
 /// A number without a percent sign is a percentage from this value on. A smaller one may be meant as a factor.
 const BARE_PERCENT_MIN: u64 = 10;
@@ -45,13 +45,6 @@ fn policy(reader: &mut Reader, node: Node, path: &str) -> Option<Autoscale> {
     };
     let policy = Autoscale::new(min.unwrap_or(Some(1))?, max??, cpu.unwrap_or(Some(cpu_default))?);
     Some(build!(Autoscale { scale_down_delay_ms: delay, requests, idle_ms, ..policy }))
-}
-
-fn replicas(text: &str) -> Result<u32, String> {
-    match text.parse::<u32>() {
-        Ok(count @ 0..=REPLICAS_MAX) => Ok(count),
-        _ => Err(format!("invalid number of replicas '{}'; expected 0 to {REPLICAS_MAX}", shown(text))),
-    }
 }
 
 fn requests(text: &str) -> Result<u32, String> {

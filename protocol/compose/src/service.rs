@@ -182,7 +182,7 @@ fn cpu_quota(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, pat
     service.limits.set(CPU_MILLIS, millis);
 }
 
-fn replicas(text: &str) -> Result<u32, String> {
+pub(super) fn replicas(text: &str) -> Result<u32, String> {
     match text.parse::<u32>() {
         Ok(count) if count <= REPLICAS_MAX => Ok(count),
         _ => Err(format!("invalid number of replicas '{}'; expected 0 to {REPLICAS_MAX}", shown(text))),

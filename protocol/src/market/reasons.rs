@@ -34,11 +34,10 @@ pub struct AuctionResponses {
 impl AuctionResponses {
     /// Collects the responses of a finished auction. Their number is bounded by the number of machines asked.
     pub fn of(auction: &Auction) -> Self {
-        let has_answered = |peer: &&PeerId| auction.bids.contains_key(peer) || auction.declines.contains_key(peer);
         Self {
             declines: auction.declines.clone(),
             bids: auction.bids.iter().map(|(peer, bid)| (*peer, bid.count)).collect(),
-            silent: auction.asked.iter().filter(|peer| !has_answered(peer)).copied().collect(),
+            silent: auction.asked.iter().filter(|peer| !auction.has_answered(peer)).copied().collect(),
         }
     }
 }

@@ -14,12 +14,7 @@ use crate::model::token::{Authority, Grant};
 impl View<'_> {
     /// Copies the state that decides whether tokens are valid.
     pub fn token_checker(&self) -> TokenChecker {
-        TokenChecker::new(self.brain.index(), self.brain.config().cluster, self.token_time())
-    }
-
-    /// The wall-clock time by which tokens expire, in ms.
-    fn token_time(&self) -> u64 {
-        self.now.wall.saturating_add_signed(self.brain.majority_offset_ms(self.now))
+        TokenChecker::new(self.brain.index(), self.brain.config().cluster, self.cluster_time())
     }
 
     /// Describes a caller.
@@ -79,7 +74,7 @@ impl View<'_> {
     }
 
     pub(super) fn token_records(&self) -> impl Iterator<Item = &TokenRecord> {
-        let horizon = self.token_time().saturating_sub(RETENTION_MS);
+        let horizon = self.cluster_time().saturating_sub(RETENTION_MS);
         let all = self.brain.index().tokens.issued.iter().map(|(_, _, record)| record);
         all.filter(move |record| record.grant.expires >= horizon)
     }

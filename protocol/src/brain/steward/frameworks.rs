@@ -201,9 +201,7 @@ pub(super) fn preferences(env: &Env, app: &AppId, slots: &[Slot]) -> Penalties {
 
 /// Whether an auction must not close early, because a machine that a task prefers has not responded.
 pub(super) fn awaits_preferred(env: &Env, auction: &Auction) -> bool {
-    let is_silent = |peer: &PeerId| {
-        auction.asked.contains(peer) && !auction.bids.contains_key(peer) && !auction.declines.contains_key(peer)
-    };
+    let is_silent = |peer: &PeerId| auction.asked.contains(peer) && !auction.has_answered(peer);
     auction.app.is_framework()
         && auction.asked.iter().any(is_silent)
         && preferences(env, &auction.app, &auction.slots).values().any(|machines| machines.keys().any(is_silent))

@@ -53,8 +53,6 @@ pub(super) fn data_holders(env: &Env, app: &AppId, name: &str, slots: &[Slot]) -
 
 /// Whether an auction must not close early, because one of those machines has not responded.
 pub(super) fn awaits_data_holder(env: &Env, auction: &Auction) -> bool {
-    let is_silent = |peer: &PeerId| {
-        auction.asked.contains(peer) && !auction.bids.contains_key(peer) && !auction.declines.contains_key(peer)
-    };
+    let is_silent = |peer: &PeerId| auction.asked.contains(peer) && !auction.has_answered(peer);
     data_holders(env, &auction.app, &auction.service, &auction.slots).iter().any(is_silent)
 }

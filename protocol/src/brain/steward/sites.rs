@@ -164,8 +164,7 @@ impl Steward {
     /// Whether a machine that has not responded could still win a slot by its site. The steward's own site answers
     /// first, and would otherwise get the tasks of every app.
     pub(super) fn awaits_better_site(&self, env: &Env, auction: &Auction) -> bool {
-        let has_responded = |peer: &PeerId| auction.bids.contains_key(peer) || auction.declines.contains_key(peer);
-        let silent = || auction.asked.iter().filter(|peer| !has_responded(peer) && !auction.late.contains(peer));
+        let silent = || auction.asked.iter().filter(|peer| !auction.has_answered(peer) && !auction.late.contains(peer));
         if !env.state.index().has_several_sites() || silent().next().is_none() {
             return false;
         }
