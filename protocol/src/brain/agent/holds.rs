@@ -4,7 +4,7 @@ use super::Agent;
 use crate::base::ids::{AppId, TaskId};
 use crate::base::injected_bug::HoldBug;
 use crate::brain::env::Env;
-use crate::brain::rules::holds::{Holds, need_on, spec_of};
+use crate::brain::rules::holds::{Holds, need_on};
 use crate::market::bidder::LocalHold;
 use crate::model::Resources;
 use crate::model::rank::Rank;
@@ -36,7 +36,7 @@ impl Agent {
     pub(super) fn withheld_from(&self, env: &Env, app: &AppId, service: &str, rank: Rank) -> Option<Resources> {
         self.bidder.hold.as_ref()?;
         // The app's document may not have arrived yet.
-        if let Some(spec) = spec_of(env, app, service) {
+        if let Some(spec) = env.state.desired_service(app, service) {
             Holds::of(env).against(env, &env.cx.me(), (app, service, spec), Some(rank))?;
         }
         self.bidder.held()

@@ -99,7 +99,8 @@ impl<'a> Holds<'a> {
         let before = self.iter().take_while(|held| !held.is_for(app, service));
         for held in before.filter(|held| held.app.namespace == app.namespace) {
             // Room that is only gathered under the limit goes to higher priorities first.
-            let is_outranked = || spec_of(env, app, service).is_some_and(|spec| spec.priority > held.level(env));
+            let is_outranked =
+                || env.state.desired_service(app, service).is_some_and(|spec| spec.priority > held.level(env));
             if !held.record.machines.is_empty() || !is_outranked() {
                 all.add(&held.amounts());
             }
@@ -119,7 +120,7 @@ impl Held<'_> {
     }
 
     pub fn spec<'e>(&self, env: &'e Env) -> Option<&'e ServiceSpec> {
-        spec_of(env, self.app, &self.record.service)
+        env.state.desired_service(self.app, &self.record.service)
     }
 
     /// The priority of the starving tasks, with the points that they have gained by waiting.
@@ -168,11 +169,6 @@ pub(in crate::brain) fn need_on(machine: &Machine, spec: &ServiceSpec, need: &Re
     let mut bound = need.without_gpus();
     bound.0.extend(gpus.into_iter().map(|name| (name, share)));
     Some(bound)
-}
-
-/// The current definition of a service of an existing app.
-pub(in crate::brain) fn spec_of<'a>(env: &'a Env, app: &AppId, service: &str) -> Option<&'a ServiceSpec> {
-    env.state.desired_service(app, service)
 }
 
 /// Whether a long-running service has tasks that can run only on this machine.

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::LedgerIndex;
-use super::set_by_owner;
+use super::{LedgerIndex, set_by_owner};
 use crate::base::ids::PeerId;
 use crate::model::setting::{CLUSTER, Entry, scope_and_name};
 

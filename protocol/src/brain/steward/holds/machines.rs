@@ -8,7 +8,7 @@ use super::quota::{Allowed, allowed_tasks};
 use crate::base::ids::{AppId, PeerId};
 use crate::base::order::OrderBy;
 use crate::brain::env::Env;
-use crate::brain::rules::holds::{Held, Holds, longest_run_ms, need_on, spec_of};
+use crate::brain::rules::holds::{Held, Holds, longest_run_ms, need_on};
 use crate::brain::rules::{self, Hold};
 use crate::brain::steward::Steward;
 use crate::model::hold::{HELD_TASKS_MAX, HeldMachine, HoldRecord};
@@ -181,7 +181,7 @@ fn ending<'a>(env: &Env, machine: &PeerId, claim: &'a Claim) -> Option<Ending<'a
     if claim.state == ClaimState::Stopping {
         return Some(Ending { need: &claim.need, likely_ms: 0, due_ms: 0 });
     }
-    let spec = spec_of(env, &claim.task.app, &claim.task.service).filter(|spec| spec.is_batch())?;
+    let spec = env.state.desired_service(&claim.task.app, &claim.task.service).filter(|spec| spec.is_batch())?;
     let now = env.cx.now();
     // A claim's times follow the clock of its machine.
     let heard = env.state.index().vitals.get(machine).filter(|_| *machine != env.cx.me());

@@ -5,7 +5,7 @@ use super::machines::is_smaller;
 use crate::base::ids::AppId;
 use crate::brain::env::Env;
 use crate::brain::rules;
-use crate::brain::rules::holds::{Held, spec_of};
+use crate::brain::rules::holds::Held;
 use crate::model::hold::HOLD_AFTER_MS;
 use crate::model::namespace::quota_amounts;
 use crate::model::{Claim, Resources, ServiceSpec};
@@ -47,7 +47,9 @@ pub(super) fn allowed_tasks(
     let mut jobs = rules::active_claims(env, &app.namespace);
     jobs.retain(|Claim { task, need, .. }| {
         let is_own = task.app == *app && task.service == name;
-        !is_own && !need.is_spare() && spec_of(env, &task.app, &task.service).is_some_and(ServiceSpec::is_batch)
+        !is_own
+            && !need.is_spare()
+            && env.state.desired_service(&task.app, &task.service).is_some_and(ServiceSpec::is_batch)
     });
 
     // A job does not count for the share, because it ends or gives way. A long one that cannot be preempted does.
