@@ -42,6 +42,8 @@ struct Setup {
     handle: Handle,
     machine: String,
     command: Option<MoveCommand>,
+    /// The addresses whose task has failed and has not completed a step since.
+    failing: watch::Sender<BTreeSet<Ipv4Addr>>,
 }
 
 /// The running service.
@@ -57,6 +59,7 @@ impl Floating {
             handle: cx.handle.clone(),
             machine: cx.machine.clone(),
             command: command.and_then(MoveCommand::parse),
+            failing: watch::Sender::new(BTreeSet::new()),
         };
         let (parting, parted) = watch::channel(None);
         let task = cx.lasting().supervise(Name::FloatingAddresses, (Arc::new(setup), parted), |cx, (setup, parted)| {
@@ -81,10 +84,14 @@ async fn keep_all(
     mut parting: watch::Receiver<Option<Parting>>,
 ) -> Result<(), Failure> {
     let (mut tasks, mut kept) = (JoinSet::new(), BTreeSet::new());
+    let mut failing = setup.failing.subscribe();
     loop {
         let changed = setup.handle.cluster_change();
         let duties = cx.watch(|view| view.floating_duties()).await?;
-        succeeded();
+        setup.failing.send_modify(|failing| failing.retain(|address| duties.contains(address)));
+        if failing.borrow_and_update().is_empty() {
+            succeeded();
+        }
         for address in duties.into_iter().filter(|address| kept.insert(*address)) {
             let (setup, parting) = (setup.clone(), parting.clone());
             tasks.spawn(async move {
@@ -97,10 +104,14 @@ async fn keep_all(
         }
         tokio::select! {
             _ = changed => {}
+            _ = failing.changed() => {}
             Some(ended) = tasks.join_next() => {
                 let (address, result) = joined(ended)?;
                 kept.remove(&address);
-                result.unwrap_or_else(failed);
+                if let Err(error) = result {
+                    failed(error);
+                    setup.failing.send_if_modified(|failing| failing.insert(address));
+                }
             }
             _ = parting.changed() => break,
         }
@@ -137,6 +148,7 @@ async fn keep(setup: &Setup, address: Ipv4Addr, mut parting: watch::Receiver<Opt
             let request = ClientRequest::Floating { address, change: FloatingChange::Report(report) };
             setup.handle.submit(request).await.map_err(io::Error::other)?;
         }
+        setup.failing.send_if_modified(|failing| failing.remove(&address));
         let work = async {
             match action {
                 Action::Wait(ms) => _ = timeout(Duration::from_millis(ms), changed).await,
