@@ -26,5 +26,5 @@ mod tests;
 pub use futures::future::BoxFuture;
 pub use status::{Incident, Status, failed, inject_panic, statuses, succeeded};
 pub use steps::{Next, Worker, start};
-pub use supervision::{Failure, joined, supervise, supervise_thread};
+pub use supervision::{Failure, OrClosed, joined, supervise, supervise_thread};
 pub use table::Name;

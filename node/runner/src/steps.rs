@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::supervision::RETRY;
-use crate::{Failure, Name, failed, succeeded, supervise};
+use crate::{Failure, Name, OrClosed, failed, succeeded, supervise};
 
 /// When a worker wants its next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,5 +84,5 @@ async fn wait(
         Next::Within(time) => timeout(time, changed).await.unwrap_or(true),
         Next::Done => false,
     };
-    if goes_on { Ok(()) } else { Err(Failure::Closed) }
+    goes_on.or_closed()
 }

@@ -37,6 +37,29 @@ impl<E: Display> From<E> for Failure {
     }
 }
 
+/// Ends a worker without an error when a channel has closed.
+pub trait OrClosed<T> {
+    fn or_closed(self) -> Result<T, Failure>;
+}
+
+impl<T> OrClosed<T> for Option<T> {
+    fn or_closed(self) -> Result<T, Failure> {
+        self.ok_or(Failure::Closed)
+    }
+}
+
+impl<T, E> OrClosed<T> for Result<T, E> {
+    fn or_closed(self) -> Result<T, Failure> {
+        self.ok().or_closed()
+    }
+}
+
+impl OrClosed<()> for bool {
+    fn or_closed(self) -> Result<(), Failure> {
+        self.then_some(()).or_closed()
+    }
+}
+
 /// The result of a task that a worker has started. That task's panic becomes the worker's own.
 pub fn joined<T>(result: Result<T, JoinError>) -> Result<T, Failure> {
     result.map_err(|error| match error.try_into_panic() {

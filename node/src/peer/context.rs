@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_driver::handle::Handle;
-use rialto_node_runner::{self as runner, Failure, Name, Worker, failed, joined, succeeded};
+use rialto_node_runner::{self as runner, Failure, Name, OrClosed, Worker, failed, joined, succeeded};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::view::View;
 use rialto_protocol::{Event, Input};
@@ -121,27 +121,4 @@ impl Context {
 /// Runs a worker's blocking work. A panic there becomes the worker's own.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
     joined(spawn_blocking(work).await)
-}
-
-/// Ends a worker without an error when a channel has closed.
-pub trait OrClosed<T> {
-    fn or_closed(self) -> Result<T, Failure>;
-}
-
-impl<T> OrClosed<T> for Option<T> {
-    fn or_closed(self) -> Result<T, Failure> {
-        self.ok_or(Failure::Closed)
-    }
-}
-
-impl<T, E> OrClosed<T> for Result<T, E> {
-    fn or_closed(self) -> Result<T, Failure> {
-        self.ok().or_closed()
-    }
-}
-
-impl OrClosed<()> for bool {
-    fn or_closed(self) -> Result<(), Failure> {
-        self.then_some(()).or_closed()
-    }
 }

@@ -11,7 +11,7 @@ use rialto_node_backups::snapshots::{Progress, Snapshots};
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor::Usage;
 use rialto_node_proxy::client::Proxy;
-use rialto_node_runner::Failure;
+use rialto_node_runner::{Failure, OrClosed};
 use rialto_operations::sources::Refusal;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::model::AppSpec;
@@ -128,7 +128,7 @@ pub trait Host: Send + Sync + 'static {
 impl Context {
     /// Fails once the router is dropped.
     pub(crate) fn host(&self) -> Result<Arc<dyn Host>, Failure> {
-        self.host.upgrade().ok_or(Failure::Closed)
+        self.host.upgrade().or_closed()
     }
 
     /// Reads the brain's current view with [`Handle::read`].
@@ -136,7 +136,7 @@ impl Context {
         &self,
         read: impl FnOnce(View<'_>) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        self.handle.read(move |brain, now| read(brain.view(now))).await.ok_or(Failure::Closed)
+        self.handle.read(move |brain, now| read(brain.view(now))).await.or_closed()
     }
 
     /// Reads the brain's current view with [`Handle::watch`].
@@ -144,7 +144,7 @@ impl Context {
         &self,
         read: impl FnOnce(View<'_>) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        self.handle.watch(move |brain, now| read(brain.view(now))).await.ok_or(Failure::Closed)
+        self.handle.watch(move |brain, now| read(brain.view(now))).await.or_closed()
     }
 }
 

@@ -14,7 +14,7 @@ use rialto_node_block::Copies;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::ports::Network;
 use rialto_node_mesh::{Mesh, MeshEvent, MeshNotice, Packet};
-use rialto_node_runner::{Failure, Name, succeeded, supervise};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded, supervise};
 use rialto_protocol::base::ids::{MoveId, PeerId, VolumeId};
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
@@ -27,7 +27,7 @@ use rialto_protocol::{Event, Input};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 use crate::peer::services::locks::Locks;
 use crate::peer::services::place;
 use crate::peer::services::volume_moves::Transfers;

@@ -10,11 +10,11 @@ use futures::future::BoxFuture;
 use rialto_node_block::Copies;
 use rialto_node_driver::handle::Handle;
 use rialto_node_mesh::{Forwarding, Mesh};
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::ledger::record::Stored;
 
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 
 /// Minimum interval between two readings of all members.
 const READ_INTERVAL: Duration = Duration::from_millis(100);

@@ -8,7 +8,7 @@ use rialto_node_base::invitation::Invitation;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::store::Store;
-use rialto_node_runner::{Failure, succeeded};
+use rialto_node_runner::{Failure, OrClosed, succeeded};
 use rialto_protocol::api::{App, has_ended};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::view::{TaskFilter, View};
@@ -17,7 +17,7 @@ use rialto_protocol::{Brain, Config as BrainConfig, FORGET_AFTER_MS};
 use super::data_dir::DataDir;
 use crate::config::Config;
 use crate::peer::PeerError;
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 use crate::peer::warnings::warn;
 
 /// The name of the ledger file in the data directory.

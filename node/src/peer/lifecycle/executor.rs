@@ -14,7 +14,7 @@ use rialto_node_executor::{Executor, ExecutorEvent, HostResources, Sessions};
 use rialto_node_images::{Fetch, Images, Logins, Settings};
 use rialto_node_network as network;
 use rialto_node_network::Network;
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_node_task::host_image::exposed_directory;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::event::TaskReport;
@@ -24,7 +24,7 @@ use rialto_protocol::{Event, Input};
 use tokio::sync::mpsc;
 
 use crate::config::{Config, ExecutorKind};
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 use crate::peer::services::secrets::SecretManager;
 use crate::peer::warnings::{Warnings, warn};
 

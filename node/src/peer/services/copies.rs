@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_block::{Copies, Daemon, Settings, frontend};
 use rialto_node_executor::{BlockVolumes, Sessions};
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::model::copies::CopyReport;
@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::locks::Locks;
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 use crate::peer::lifecycle::executor::cgroup_prefix;
 
 /// The interval at which a machine that cannot mount block volumes checks again.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use rialto_node_runner::{Failure, Name, joined, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, joined, succeeded};
 use rialto_node_task::disk_use::free_space;
 use rialto_protocol::Input;
 use rialto_protocol::view::DiskWatch;
@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::cache_eviction::measure_within_limit;
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 
 /// The interval at which the free space is read: while it changes quickly, while tasks run, and without tasks.
 const POLL_BUSY: Duration = Duration::from_millis(50);

@@ -11,7 +11,7 @@ use rialto_node_base::reserve;
 use rialto_node_driver::counters::Counters;
 use rialto_node_images::{Images, platform};
 use rialto_node_mesh::Mesh;
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::event::{Description, Request};
 use rialto_protocol::model::constraint::ARCHITECTURE;
 use rialto_protocol::model::hardware::Host;
@@ -22,7 +22,7 @@ use tokio::time::MissedTickBehavior;
 use crate::config::Config;
 use crate::machine::{self, Load};
 use crate::peer::adapters::images::names;
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 
 /// Interval between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);

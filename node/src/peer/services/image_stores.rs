@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_node_images::Images;
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 
 use super::image_retention::{self, ImageRetention};
 use super::{image_copies, image_repair, shipped, short_names};
 use crate::peer::adapters::images::{Announcer, FetchByMesh};
-use crate::peer::context::{Context, OrClosed, blocking};
+use crate::peer::context::{Context, blocking};
 
 /// An image store, with what its workers need.
 #[derive(Clone)]

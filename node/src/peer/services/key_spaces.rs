@@ -4,12 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use rialto_locks::KeySpace;
-use rialto_node_runner::{Failure, succeeded};
+use rialto_node_runner::{Failure, OrClosed, succeeded};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::sleep;
 
 use super::locks::{IN_NAMESPACE, Locks};
-use crate::peer::context::OrClosed;
 
 /// The interval at which the leader looks for the key spaces of removed namespaces.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);

@@ -15,7 +15,7 @@ use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
 use rialto_node_driver::ports::Leases;
 use rialto_node_executor::deadlines::Deadlines;
-use rialto_node_runner::{Failure, Name, joined, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, joined, succeeded};
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::lease::{LeaseAction, LeaseRenewer, LockRequest, LockResponse, Need};
@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::locks::Locks;
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 
 /// Timeout for revoking leases at shutdown. Leases that remain expire by themselves.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -11,13 +11,13 @@ use futures::future::join_all;
 use rialto_locks::node_id;
 use rialto_locks::replica::Integrity;
 use rialto_node_mesh::PeerStream;
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::base::ids::PeerId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
 use super::locks::{ETCD_ADDRESS, Locks, REQUEST_TIMEOUT};
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 use crate::peer::warnings;
 
 /// The interval between queries for the members' etcd addresses, which change only when a peer restarts.

@@ -16,7 +16,7 @@ use rialto_node_base::background;
 use rialto_node_base::identity::random;
 use rialto_node_driver::handle::Handle;
 use rialto_node_mesh::{Mesh, PeerStream};
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::event::Request;
 use rialto_protocol::model::Machine;
@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::key_spaces::{preamble, read_preamble};
 use super::lock_monitor::ClientUrls;
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 
 /// Maximum number of messages queued for one peer. Excess messages are dropped and later resent.
 const QUEUE_MAX: usize = 512;

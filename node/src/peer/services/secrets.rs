@@ -18,7 +18,7 @@ use rialto_node_base::sealing::{SealError, SecretKey};
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor::Unseal;
 use rialto_node_images::{Login, Logins};
-use rialto_node_runner::{Failure, Next, Worker};
+use rialto_node_runner::{Failure, Next, OrClosed, Worker};
 use rialto_protocol::api::LoginBody;
 use rialto_protocol::base::ids::KeyId;
 use rialto_protocol::effect::RequestError;
@@ -26,8 +26,6 @@ use rialto_protocol::event::Request;
 use rialto_protocol::model::access::Scope;
 use rialto_protocol::model::secret::{KeyMaintenance, Seal, Sealed, Secret, login_name};
 use rialto_protocol::model::tls::RootName;
-
-use crate::peer::context::OrClosed;
 
 /// Changes are batched for this long before they are checked.
 const BATCH_DELAY: Duration = Duration::from_millis(500);

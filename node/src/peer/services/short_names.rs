@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rialto_node_images::Fetch;
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::app::registry_of;
 use rialto_protocol::model::{PullPolicy, ServiceSpec};
 use rialto_protocol::view::View;
 
 use super::image_stores::Store;
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 
 /// The interval between checks. The registry's back-off applies in addition.
 const INTERVAL: Duration = Duration::from_secs(5);

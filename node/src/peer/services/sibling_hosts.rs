@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use rialto_node_driver::updates::Scope;
 use rialto_node_executor::Sessions;
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::view::AppHosts;
 use tokio::time::sleep;
 
-use crate::peer::context::{Context, OrClosed, blocking};
+use crate::peer::context::{Context, blocking};
 
 /// The minimum interval between updates. Many tasks may start at once.
 const INTERVAL: Duration = Duration::from_millis(50);

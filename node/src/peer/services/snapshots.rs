@@ -10,7 +10,7 @@ use std::time::Duration;
 use rialto_node_backups::snapshots::Snapshots;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_driver::handle::Handle;
-use rialto_node_runner::{Failure, Name, joined, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, joined, succeeded};
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::Volume;
@@ -21,7 +21,7 @@ use rialto_protocol::view::SnapshotDuty;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::peer::context::{Context, OrClosed, blocking};
+use crate::peer::context::{Context, blocking};
 
 /// The shortest interval between two reads of the duties that changes of the cluster cause.
 const CHANGE_PAUSE: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use rialto_node_base::background;
 use rialto_node_dns::Dns;
 use rialto_node_driver::updates::Scope;
 use rialto_node_network::{DNS_PORT, Network, Reconciler, Separation};
-use rialto_node_runner::{Failure, Name, failed, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, failed, succeeded};
 use rialto_node_tunnel::client::Tunnel;
 use rialto_protocol::model::listeners::Listeners;
 use rialto_protocol::model::network::Subnet;
@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::addresses::over_ipv4;
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 
 /// Interval between checks that the kernel's state has not drifted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

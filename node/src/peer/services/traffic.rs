@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rialto_node_proxy::client::Proxy;
 use rialto_node_proxy::counters::{Counters, ServiceCounters};
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::AppId;
 use rialto_protocol::model::traffic::{SAMPLE_MS, Traffic};
@@ -13,7 +13,7 @@ use rialto_protocol::view::proxies::service_key;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 
 /// `needs` has the keys of the services for which the proxy holds requests. While no service depends on its traffic,
 /// the proxy is not sampled.

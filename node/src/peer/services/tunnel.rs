@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rialto_node_mesh::Mesh;
 use rialto_node_network::{Findings, Network, PathHealth, path};
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_node_tunnel::client::{PREAMBLE, Settings, Tunnel};
 use rialto_node_tunnel::table::{self, Peer, Table};
 use rialto_protocol::Input;
@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::task_network::Pace;
-use crate::peer::context::{Context, OrClosed, blocking};
+use crate::peer::context::{Context, blocking};
 
 /// The file in the data directory that stores the [`Findings`].
 const FINDINGS_FILE: &str = "paths.cbor";

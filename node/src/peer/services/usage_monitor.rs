@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rialto_node_executor::{Sessions, Usage, UsageSample};
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::sample::{MachineSample, TaskSample};
 use rialto_protocol::{Event, Input};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 
 /// The interval between measurements of autoscaled tasks.
 const AUTOSCALE_INTERVAL: Duration = Duration::from_secs(3);

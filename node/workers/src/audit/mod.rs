@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rialto_node_audit::Store;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_base::pool::Pool;
-use rialto_node_runner::{Failure, Name, joined, succeeded, supervise};
+use rialto_node_runner::{Failure, Name, OrClosed, joined, succeeded, supervise};
 use rialto_operations::audit::{AuditRetention, Journal, Recording, Scope};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::app::is_dns_label;
@@ -106,7 +106,7 @@ impl Audit {
         &self,
         work: impl FnOnce(&mut Store) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let mut store = self.store.clone().ok_or(Failure::Closed)?.lock_owned().await;
+        let mut store = self.store.clone().or_closed()?.lock_owned().await;
         joined(spawn_blocking(move || work(&mut store)).await)
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rialto_node_base::background::spawn_blocking;
-use rialto_node_runner::{Failure, Name, succeeded, supervise};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded, supervise};
 use rialto_operations::forecast::{self, Answer, Budget, Facts, Findings, Job, NAME, SETTLE_MS, Settling};
 use rialto_protocol::effect::Note;
 use rialto_protocol::event::ClientRequest;
@@ -58,7 +58,7 @@ async fn turn(context: &Context, begins: bool) -> Result<(), Failure> {
         match seen {
             (is_worker, _) if is_worker == begins => return Ok(()),
             (_, true) => sleep(Duration::from_secs(1)).await,
-            (_, false) => changed.await.then_some(()).ok_or(Failure::Closed)?,
+            (_, false) => changed.await.or_closed()?,
         }
     }
 }
@@ -114,7 +114,7 @@ impl Worker {
             let snapshot = job.has_services.then(|| view.snapshot());
             Inputs { as_of: now.wall, digest: view.placement_digest(), snapshot, job }
         });
-        let Inputs { as_of, digest, snapshot, job } = inputs.await.ok_or(Failure::Closed)?;
+        let Inputs { as_of, digest, snapshot, job } = inputs.await.or_closed()?;
         let found = match (facts, snapshot) {
             (Err(error), _) => Err(error),
             (Ok(_), None) => Ok(job.first_findings()),
@@ -131,7 +131,7 @@ impl Worker {
             let answer = Answer::new(&view, as_of, digest, facts_digest, found);
             (answer.news(&view), answer, now.wall)
         });
-        let (news, answer, at) = published.await.ok_or(Failure::Closed)?;
+        let (news, answer, at) = published.await.or_closed()?;
         let report = SettingChange::report(CLUSTER, NAME, Some(&answer));
         if let Err(error) = self.context.handle.submit(ClientRequest::Setting(report)).await {
             tracing::warn!(%error, "cannot publish the standing forecast");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rialto_node_runner::{Failure, Name, joined, succeeded, supervise};
+use rialto_node_runner::{Failure, Name, OrClosed, joined, succeeded, supervise};
 use rialto_operations::notify::{Delivery, Facts, Notifier, Target, orphaned_secrets};
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::{Brain, Now};
@@ -39,7 +39,7 @@ async fn run(context: &Arc<Context>) -> Result<(), Failure> {
             (notifier, step, orphaned_secrets(&view), began.elapsed())
         };
         let read = if is_active { context.handle.read(reader).await } else { context.handle.watch(reader).await };
-        let (returned, step, orphans, work) = read.ok_or(Failure::Closed)?;
+        let (returned, step, orphans, work) = read.or_closed()?;
         notifier = returned;
         is_active = step.is_active;
         for report in step.reports {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rialto_node_runner::{Failure, Name, joined, succeeded, supervise};
+use rialto_node_runner::{Failure, Name, OrClosed, joined, succeeded, supervise};
 use rialto_operations::sources::{Action, Duties, Follower, Outcome, Refusal, Status};
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::setting::SettingChange;
@@ -119,7 +119,7 @@ impl Driver {
             let last = outcome.take();
             let step = context.handle.read(move |brain, now| (follower.step(brain.view(now), now.ms, last), follower));
             let action;
-            (action, follower) = step.await.ok_or(Failure::Closed)?;
+            (action, follower) = step.await.or_closed()?;
             match action {
                 Action::Poll { spec, known } => {
                     // The earlier checkout holds one of the task's turns.

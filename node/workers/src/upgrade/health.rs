@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use rialto_node_runner::Failure;
+use rialto_node_runner::{Failure, OrClosed};
 use rialto_operations::upgrade::{Health, Stage, UpgradeStatus};
 use rialto_protocol::api::Envelope;
 use rialto_protocol::base::ids::PeerId;
@@ -27,7 +27,7 @@ pub async fn observe(context: &Context, upgrade: &str, stage: Stage) -> Result<(
         let witnesses: Vec<PeerId> = others.filter_map(|row| PeerId::from_hex(&row.id)).take(WITNESSES_MAX).collect();
         (Health::read(&view, me, now.wall), witnesses)
     });
-    let (mut health, witnesses) = state.await.ok_or(Failure::Closed)?;
+    let (mut health, witnesses) = state.await.or_closed()?;
     health.has_network = context.has_network;
     health.has_proxy = context.proxy.as_ref().is_none_or(|proxy| {
         let status = proxy.status().borrow().clone();

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use rialto_node_runner::{Failure, Name, joined, succeeded, supervise};
+use rialto_node_runner::{Failure, Name, OrClosed, joined, succeeded, supervise};
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::view::BackupJob;
 use tokio::task::JoinSet;
@@ -32,7 +32,7 @@ pub fn start(context: &Arc<Context>) {
 }
 
 async fn run(weak: &Weak<Context>, begin: Instant, running: &mut JoinSet<()>) -> Result<(), Failure> {
-    let context = || weak.upgrade().ok_or(Failure::Closed);
+    let context = || weak.upgrade().or_closed();
     let handle = context()?.handle.clone();
     let ended = context()?.backups.ended.clone();
     succeeded();
@@ -41,7 +41,7 @@ async fn run(weak: &Weak<Context>, begin: Instant, running: &mut JoinSet<()>) ->
     loop {
         let (cluster_change, began) = (handle.cluster_change(), Instant::now());
         changes.mark_unchanged();
-        let jobs = handle.read(|brain, now| brain.view(now).own_backup_jobs()).await.ok_or(Failure::Closed)?;
+        let jobs = handle.read(|brain, now| brain.view(now).own_backup_jobs()).await.or_closed()?;
         let has_volumes = jobs.is_some();
         let (due, later): (Vec<_>, Vec<_>) =
             jobs.into_iter().flatten().partition(|job| job.due_in_ms == 0 || job.is_unfinished);
@@ -56,7 +56,7 @@ async fn run(weak: &Weak<Context>, begin: Instant, running: &mut JoinSet<()>) ->
             () = sleep_until(next), if wait_ms.is_some() => {}
             () = ended.notified() => {}
             Some(job) = running.join_next() => joined(job)?,
-            changed = changes.changed(), if has_volumes => changed.map_err(|_| Failure::Closed)?,
+            changed = changes.changed(), if has_volumes => changed.or_closed()?,
             is_running = cluster_change => if !is_running { return Ok(()) },
         }
         while let Some(job) = running.try_join_next() {

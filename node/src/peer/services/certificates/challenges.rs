@@ -12,12 +12,10 @@ use rialto_node_base::background;
 use rialto_node_driver::handle::Handle;
 use rialto_node_proxy::certificates::{Answer, Certificate};
 use rialto_node_proxy::client::Question;
-use rialto_node_runner::{Failure, succeeded};
+use rialto_node_runner::{Failure, OrClosed, succeeded};
 use rialto_protocol::model::certificate::ChallengeAnswer;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
-
-use crate::peer::context::OrClosed;
 
 /// The maximum number of lookups at once. Anybody on the internet can cause one, at a rate that the proxy limits.
 const LOOKUPS_MAX: usize = 64;

@@ -16,7 +16,7 @@ use rialto_node_acme::Dns;
 use rialto_node_api::{Peers, SecretStore};
 use rialto_node_proxy::certificates::{Certificate, Certificates};
 use rialto_node_proxy::client::{Proxy, Question};
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::certificate::{CertificateChange, ChallengeType, ChallengeTypes};
 use tokio::sync::{Notify, mpsc};
@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use orders::{Orderer, Orders};
 use store::Store;
 
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 
 /// The shortest interval between two looks at the ledger. Few changes concern certificates.
 const BATCH_DELAY: Duration = Duration::from_millis(100);

@@ -9,13 +9,13 @@ use rialto_node_driver::updates::Scope;
 use rialto_node_executor::Unseal;
 use rialto_node_proxy::client::{Events, Proxy, Settings};
 use rialto_node_proxy::table::Auth;
-use rialto_node_runner::{Failure, Name, succeeded};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::view::View;
 use tokio::time::{Instant, sleep_until};
 
 use super::secrets::SecretManager;
 use super::task_network::Pace;
-use crate::peer::context::{Context, OrClosed};
+use crate::peer::context::Context;
 
 /// Adopts the proxy of an earlier daemon, and follows the routes until `closing` is cancelled.
 pub fn start(cx: &Context, settings: Settings, secrets: Arc<SecretManager>) -> (Proxy, Events) {
