@@ -43,7 +43,7 @@ pub(super) async fn set(api: &Shared, namespace: &Namespace, body: &NamespaceBod
     }
     api.handle.request(Request::RequireProtocol { protocol: PROTOCOL_SAFETY, feature: "a hard limit".into() }).await?;
     let (name, limit) = (namespace.name.clone(), namespace.quota.limit.clone());
-    let requests = api.handle.read(move |brain, now| brain.view(now).hard_limit_requests(&name, &limit));
+    let requests = api.handle.view(move |view| view.hard_limit_requests(&name, &limit));
     for request in requests.await.ok_or_else(Problem::going_down)? {
         send(api, request, "setting a hard limit").await?;
     }
@@ -78,8 +78,7 @@ pub async fn declare_off(
     Segment(name): Segment,
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<DeclaredOff>>, Problem> {
-    let found = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
+    let found = api.handle.view(move |view| {
         let hard = view.namespaces().filter(|namespace| namespace.quota.hard).map(|namespace| namespace.name.clone());
         view.find_machine(&name, Eligible::Removable).map(|found| (found, hard.collect::<Vec<_>>()))
     });

@@ -43,9 +43,9 @@ impl Shared {
     ) -> Result<T, Problem> {
         let caller = self.caller.clone();
         let permit = self.pools.reads.take(self.namespace()).await;
-        let result = self.handle.read(move |brain, now| {
+        let result = self.handle.view(move |view| {
             let _permit = permit;
-            read(brain.view(now).in_namespace(&caller.scope.namespace))
+            read(view.in_namespace(&caller.scope.namespace))
         });
         result.await.ok_or_else(Problem::going_down)
     }

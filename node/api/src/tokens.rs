@@ -95,8 +95,7 @@ pub async fn revoke(
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<RevokedToken>>, Problem> {
     let (by, given) = (api.caller.authority.clone(), verified(&name));
-    let found = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
+    let found = api.handle.view(move |view| {
         let grant = given.map_or_else(|| find(view, &by, &name), Ok)?;
         let mut revoked = RevokedToken::default();
         (revoked.id, revoked.user) = (grant.id.hex(), grant.user.clone());

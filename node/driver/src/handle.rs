@@ -143,6 +143,21 @@ impl Handle {
         self.run(erase(reader), Call::Watch).await.map(restore)
     }
 
+    /// Like [`Handle::read`], for a reader that needs only the view.
+    #[doc(hidden)]
+    pub async fn view<T: Send + 'static>(&self, reader: impl FnOnce(View<'_>) -> T + Send + 'static) -> Option<T> {
+        self.read(move |brain, now| reader(brain.view(now))).await
+    }
+
+    /// Like [`Handle::watch`], for a reader that needs only the view.
+    #[doc(hidden)]
+    pub async fn watch_view<T: Send + 'static>(
+        &self,
+        reader: impl FnOnce(View<'_>) -> T + Send + 'static,
+    ) -> Option<T> {
+        self.watch(move |brain, now| reader(brain.view(now))).await
+    }
+
     /// This function is not generic, because it would be compiled again for each of hundreds of readers.
     async fn run(&self, reader: Reader, kind: fn(ReadFn) -> Call) -> Option<Reading> {
         let (answer, answered) = oneshot::channel();

@@ -87,7 +87,7 @@ impl Context {
         &self,
         look: impl FnOnce(View<'_>) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        self.handle.read(|brain, now| look(brain.view(now))).await.or_closed()
+        self.handle.view(look).await.or_closed()
     }
 
     /// See [`Handle::watch`].
@@ -95,7 +95,7 @@ impl Context {
         &self,
         look: impl FnOnce(View<'_>) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        self.handle.watch(|brain, now| look(brain.view(now))).await.or_closed()
+        self.handle.watch_view(look).await.or_closed()
     }
 
     /// Queues an input for the brain.

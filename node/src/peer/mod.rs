@@ -486,7 +486,7 @@ impl Peer {
     async fn announce_ready(&self, membership: &ClusterMembership) {
         let (cluster, name) = (membership.cluster, &self.config.name);
         tracing::info!(%cluster, peer = %self.cx.me, name, listening = ?self.mesh.listening(), "ready");
-        let alone = self.cx.handle.read(|brain, now| brain.view(now).machines().len() <= 1).await;
+        let alone = self.cx.handle.view(|view| view.machines().len() <= 1).await;
         if membership.founding.is_some() && alone == Some(true) {
             let greeting = join::greeting(&self.config, cluster);
             match self.config.log_format {
@@ -547,8 +547,7 @@ impl Peer {
     /// Whether the tunnel runs, and relays for other machines or carries the copies of block volumes.
     async fn others_need_tunnel(&self) -> bool {
         let (me, tunnel) = (self.cx.me, self.task_net.as_ref().and_then(|task_net| task_net.network.tunnel()));
-        let is_relay =
-            self.cx.handle.read(move |brain, now| brain.view(now).place(&me).is_some_and(|own| own.is_relay()));
+        let is_relay = self.cx.handle.view(move |view| view.place(&me).is_some_and(|own| own.is_relay()));
         tunnel.is_some_and(|tunnel| tunnel.status().borrow().announcement.is_some())
             && (self.copies.as_ref().is_some_and(|copies| !copies.volumes().is_empty()) || is_relay.await == Some(true))
     }

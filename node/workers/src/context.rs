@@ -136,7 +136,7 @@ impl Context {
         &self,
         read: impl FnOnce(View<'_>) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        self.handle.read(move |brain, now| read(brain.view(now))).await.or_closed()
+        self.handle.view(read).await.or_closed()
     }
 
     /// Reads the brain's current view with [`Handle::watch`].
@@ -144,13 +144,13 @@ impl Context {
         &self,
         read: impl FnOnce(View<'_>) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        self.handle.watch(move |brain, now| read(brain.view(now))).await.or_closed()
+        self.handle.watch_view(read).await.or_closed()
     }
 }
 
 /// Waits until a peer that has just started has had time to fetch the admissions and revocations that it missed.
 pub async fn catch_up(handle: &Handle) -> Result<(), Problem> {
-    let wait_ms = handle.read(|brain, now| brain.view(now).catch_up_ms()).await;
+    let wait_ms = handle.view(|view| view.catch_up_ms()).await;
     tokio::time::sleep(Duration::from_millis(wait_ms.ok_or_else(Problem::going_down)?)).await;
     Ok(())
 }

@@ -26,7 +26,7 @@ impl Guard for ScopeGuard {
                 return Ok(());
             }
             let (scope, own) = (self.scope.clone(), own_addresses()?);
-            let checked = self.handle.read(move |brain, now| check(&brain.view(now), &scope, address, &own));
+            let checked = self.handle.view(move |view| check(&view, &scope, address, &own));
             checked.await.unwrap_or_else(|| Err("this peer is shutting down".into()))
         })
     }
@@ -37,7 +37,7 @@ impl Guard for ScopeGuard {
                 return None;
             }
             let scope = self.scope.clone();
-            let found = self.handle.read(move |brain, now| resolve(&brain.view(now), &scope, &host));
+            let found = self.handle.view(move |view| resolve(&view, &scope, &host));
             Some(found.await.unwrap_or_default())
         })
     }

@@ -194,8 +194,8 @@ pub async fn by_namespace(
         (task.claim, Resources::of(millis, task.memory_bytes))
     });
     let tasks: Vec<_> = tasks.collect();
-    let used = context.handle.read(move |brain, now| {
-        let (view, mut used) = (brain.view(now), Used::new());
+    let used = context.handle.view(move |view| {
+        let mut used = Used::new();
         for (claim, amounts) in tasks {
             if let Some(task) = view.own_task(&claim) {
                 used.entry(task.app.namespace.clone()).or_default().add(&amounts);

@@ -238,7 +238,7 @@ pub(super) async fn view<T: Send + 'static>(
     api: &Api,
     read: impl FnOnce(View<'_>) -> T + Send + 'static,
 ) -> Result<T, Problem> {
-    api.handle.read(move |brain, now| read(brain.view(now))).await.ok_or_else(Problem::going_down)
+    api.handle.view(read).await.ok_or_else(Problem::going_down)
 }
 
 /// Repeats a step until it succeeds or [`RETRY_FOR`] has passed.

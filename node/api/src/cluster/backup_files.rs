@@ -25,7 +25,7 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the content, and warnings about the parts that are left out.
 pub async fn collect(api: &Api, allow_stale: bool) -> Result<(ShippedFiles, Vec<String>), Problem> {
-    let versions = api.handle.read(|brain, now| brain.view(now).shipped_versions()).await;
+    let versions = api.handle.view(|view| view.shipped_versions()).await;
     let (mut files, mut warnings, mut earlier) = (ShippedFiles::default(), Vec::new(), 0);
     let (mut unreadable, mut too_large) = (Vec::new(), Vec::new());
     for version in versions.ok_or_else(Problem::going_down)? {

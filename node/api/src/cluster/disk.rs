@@ -26,7 +26,7 @@ pub async fn fault(api: &Api) -> Option<String> {
              freed in {shown}"
         ));
     }
-    let pending_ms = api.handle.read(|brain, now| brain.view(now).write_pending_ms()).await?;
+    let pending_ms = api.handle.view(|view| view.write_pending_ms()).await?;
     (pending_ms >= STALLED_MS).then(|| {
         format!(
             "the disk of {machine} is full, over its quota or not responding: changes made through it wait until it \
@@ -53,7 +53,7 @@ pub async fn warnings(api: &Api) -> Vec<String> {
 pub async fn unrecorded_volumes(api: &Api) -> Vec<String> {
     let (handle, data, runtime) = (api.handle.clone(), api.here.data.clone(), runtime::Handle::current());
     let known = move || {
-        let own = runtime.block_on(handle.read(|brain, now| brain.view(now).own_volumes()))?;
+        let own = runtime.block_on(handle.view(|view| view.own_volumes()))?;
         Some(own.into_iter().map(|volume| volume.id).collect())
     };
     let mut warnings = spawn_blocking(move || VolumeStore::unrecorded(&data, known)).await.unwrap_or_default();

@@ -29,9 +29,9 @@ pub async fn confirm(
     _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
     let asked = name.clone();
-    let found = api.handle.read(move |brain, now| {
-        let (peer, row) = brain.view(now).find_machine(&asked, Eligible::Up)?;
-        Ok::<_, Problem>((peer, row, brain.view(now).unconfirmed_hardware(&peer).is_some()))
+    let found = api.handle.view(move |view| {
+        let (peer, row) = view.find_machine(&asked, Eligible::Up)?;
+        Ok::<_, Problem>((peer, row, view.unconfirmed_hardware(&peer).is_some()))
     });
     let (peer, row, changed) = found.await.ok_or_else(Problem::going_down)??;
     if peer == api.me {

@@ -58,7 +58,7 @@ pub async fn create(
         (true, Some(_)) => return Err(Problem::invalid("a reusable invitation has no count; omit `uses`").at("uses")),
         (true, None) => {
             api.handle.request(Request::InviteReusable { invitation: id, secret_hash, ttl_ms }).await?;
-            let members = api.handle.read(|brain, now| brain.view(now).contacts()).await;
+            let members = api.handle.view(|view| view.contacts()).await;
             (issued.token, issued.contacts) = invitation::with_members(token, members.ok_or_else(Problem::going_down)?);
         }
     }
@@ -87,10 +87,8 @@ pub async fn revoke(
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<RevokedInvitation>>, Problem> {
     catch_up(&api.handle).await?;
-    let found = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
-        find(view, &name).map(|(id, inviter)| (id, inviter, !view.is_revoked(&id)))
-    });
+    let found =
+        api.handle.view(move |view| find(view, &name).map(|(id, inviter)| (id, inviter, !view.is_revoked(&id))));
     let (id, inviter, changed) = found.await.ok_or_else(Problem::going_down)??;
     api.request(Request::Revoke { invitation: id, inviter }).await?;
     api.answer(move |view| {

@@ -144,7 +144,7 @@ pub struct Unfrozen {
 }
 
 pub async fn unfreeze(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Unfrozen>>, Problem> {
-    let held = api.handle.read(|brain, now| brain.view(now).status().holding_back);
+    let held = api.handle.view(|view| view.status().holding_back);
     let released = held.await.ok_or_else(Problem::going_down)?;
     api.request(event::Request::Unfreeze).await?;
     api.answer_with(Unfrozen { released }).await
@@ -178,8 +178,7 @@ pub async fn remove(
     Options(RemoveOptions { force, last }): Options<RemoveOptions>,
 ) -> Result<Json<Envelope<Removed>>, Problem> {
     catch_up(&api.handle).await?;
-    let found = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
+    let found = api.handle.view(move |view| {
         let (peer, row) = removal_target(view, &name, force || last.is_some())?;
         let revoked = view.revoked_by_removal(&peer).iter().map(InvitationId::hex).collect();
         Ok::<_, Problem>((
@@ -211,7 +210,7 @@ pub fn removal_target(view: View<'_>, name: &str, force: bool) -> Result<(PeerId
 /// Starts or ends a drain. The request is forwarded to the machine, which is the only writer of its record.
 async fn set_draining(api: &Shared, identity: Identity, name: String, on: bool) -> Result<Response, Problem> {
     let asked = name.clone();
-    let found = api.handle.read(move |brain, now| brain.view(now).find_machine(&asked, Eligible::Up));
+    let found = api.handle.view(move |view| view.find_machine(&asked, Eligible::Up));
     let (peer, row) = found.await.ok_or_else(Problem::going_down)??;
     if peer == api.me {
         api.handle.request(event::Request::Drain { on }).await?;

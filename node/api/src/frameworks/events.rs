@@ -162,8 +162,8 @@ impl Reader {
     async fn read(&mut self) -> Result<Result<FrameworkEvents, Refusal>, Problem> {
         self.seen = self.changes.borrow_and_update().count();
         let (caller, name, cursor) = (self.api.caller.clone(), self.name.clone(), self.cursor.clone());
-        let read = self.api.handle.watch(move |brain, now| {
-            let view = brain.view(now).in_namespace(&caller.scope.namespace);
+        let read = self.api.handle.watch_view(move |view| {
+            let view = view.in_namespace(&caller.scope.namespace);
             view.framework_events(&name, cursor.as_deref(), PAGE_EVENTS)
         });
         read.await.ok_or_else(Problem::going_down)

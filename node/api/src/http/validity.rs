@@ -86,7 +86,7 @@ impl Validity {
         if let Some((checker, made)) = copy.as_ref().filter(|(_, made)| *made >= oldest) {
             return Ok((checker.clone(), made.elapsed().as_millis() as u64));
         }
-        let checker = self.handle.read(|brain, now| Arc::new(brain.view(now).token_checker())).await;
+        let checker = self.handle.view(|view| Arc::new(view.token_checker())).await;
         let checker = checker.ok_or_else(Problem::going_down)?;
         *copy = Some((checker.clone(), Instant::now()));
         Ok((checker, 0))

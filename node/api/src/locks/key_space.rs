@@ -10,6 +10,6 @@ pub async fn key_space_of(handle: &Handle, namespace: &str) -> Option<KeySpace> 
         return Some(KeySpace::default());
     }
     let name = namespace.to_owned();
-    let incarnation = handle.read(move |brain, now| brain.view(now).namespace(&name).map(|found| found.incarnation));
+    let incarnation = handle.view(move |view| view.namespace(&name).map(|found| found.incarnation));
     Some(KeySpace::of(namespace, incarnation.await??.into()))
 }

@@ -11,8 +11,7 @@ use crate::http::error::Problem;
 
 /// Adds the metrics of the namespace `only`, or of all.
 pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>) -> Result<(), Problem> {
-    let found = api.handle.read(move |brain, now| {
-        let view = brain.view(now);
+    let found = api.handle.view(move |view| {
         let mut sources = view.settings::<Source>();
         sources.retain(|source| {
             only.as_ref().is_none_or(|only| *only == source.scope) && view.is_worker_for(&worker_key(&source.scope))

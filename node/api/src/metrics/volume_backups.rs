@@ -8,7 +8,7 @@ use crate::http::error::Problem;
 /// Adds the metrics of the namespace `only`, or of all.
 pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>) -> Result<(), Problem> {
     let is_meant = move |name: &str| only.as_deref().is_none_or(|only| only == name);
-    let backups = api.handle.read(move |brain, now| brain.view(now).monitored_backups(is_meant));
+    let backups = api.handle.view(move |view| view.monitored_backups(is_meant));
     for backup in backups.await.ok_or_else(Problem::going_down)? {
         let labels = [backup.namespace.as_str(), backup.volume.as_str()];
         if let Some(age_ms) = backup.age_ms {

@@ -92,7 +92,7 @@ pub async fn receive(
     let source = {
         // A stranger chooses the names, so all lookups share one part of the pool.
         let _lookup = api.pools.webhooks.take("").await;
-        api.handle.read(move |brain, now| brain.view(now).setting::<Source>(&namespace, &name)).await
+        api.handle.view(move |view| view.setting::<Source>(&namespace, &name)).await
     };
     let source = source.ok_or_else(Problem::going_down)?.ok_or_else(refused)?;
     let (namespace, name) = (&source.scope, &source.name);

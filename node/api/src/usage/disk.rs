@@ -42,7 +42,7 @@ impl DiskMeter {
         if expiry.is_some_and(|at| Instant::now() < at) {
             return Some(());
         }
-        let mut all = api.handle.read(|brain, now| brain.view(now).own_disk_targets(|_| true)).await?;
+        let mut all = api.handle.view(|view| view.own_disk_targets(|_| true)).await?;
         let (data, last) = (api.here.data.clone(), self.last.clone());
         let measuring = spawn_blocking(move || {
             let began = Instant::now();

@@ -110,7 +110,7 @@ impl api::Containers for ContainersForApi {
 /// Deletes, in the background, volume data that an earlier process left behind.
 pub fn sweep_volumes(sessions: &Sessions, handle: Handle) {
     sessions.sweep_volumes(move || async move {
-        let own = handle.read(|brain, now| brain.view(now).own_volumes()).await;
+        let own = handle.view(|view| view.own_volumes()).await;
         own.map(|own| own.into_iter().map(|volume| volume.id).collect())
     });
 }

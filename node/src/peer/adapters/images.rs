@@ -347,24 +347,19 @@ impl Fetch for FetchByMesh {
     fn having<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Vec<PeerId>> {
         let (ring, namespace) = (digest.ring(), self.forward.namespace.clone());
         Box::pin(async move {
-            self.handle
-                .read(move |brain, now| brain.view(now).in_namespace(&namespace).having_layer(ring))
-                .await
-                .unwrap_or_default()
+            self.handle.view(move |view| view.in_namespace(&namespace).having_layer(ring)).await.unwrap_or_default()
         })
     }
 
     fn near_first(&self, peers: Vec<PeerId>) -> BoxFuture<'_, Vec<PeerId>> {
-        Box::pin(async move {
-            self.handle.read(move |brain, now| brain.view(now).near_first(peers)).await.unwrap_or_default()
-        })
+        Box::pin(async move { self.handle.view(move |view| view.near_first(peers)).await.unwrap_or_default() })
     }
 
     fn holders<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Vec<PeerId>> {
         let (image, namespace) = (image.to_owned(), self.forward.namespace.clone());
         Box::pin(async move {
-            let read = self.handle.read(move |brain, now| {
-                let view = brain.view(now).in_namespace(&namespace);
+            let read = self.handle.view(move |view| {
+                let view = view.in_namespace(&namespace);
                 let newest = view.find_image(&image).ok().filter(|_| digest_of(&image).is_none());
                 let mut holders = view.image_holders(&image);
                 // The first holder decides which build the name stands for.
@@ -378,8 +373,7 @@ impl Fetch for FetchByMesh {
     fn turn<'a>(&'a self, digest: &'a Digest, failed: Option<PeerId>) -> BoxFuture<'a, Option<PeerId>> {
         Box::pin(async move {
             let ring = digest.ring();
-            let coordinators =
-                self.handle.read(move |brain, now| brain.view(now).nearest_in_site(ring, COORDINATORS_MAX)).await?;
+            let coordinators = self.handle.view(move |view| view.nearest_in_site(ring, COORDINATORS_MAX)).await?;
             for coordinator in coordinators {
                 let fetcher = if coordinator == self.me {
                     self.turns.take(digest, self.me, failed)
@@ -400,8 +394,7 @@ impl Coordinator for FetchByMesh {
     fn send(&self, query: Query) -> BoxFuture<'_, Option<Decision>> {
         Box::pin(async move {
             let ring = query.ring();
-            let coordinators =
-                self.handle.read(move |brain, now| brain.view(now).nearest(ring, COORDINATORS_MAX)).await?;
+            let coordinators = self.handle.view(move |view| view.nearest(ring, COORDINATORS_MAX)).await?;
             for coordinator in coordinators {
                 if coordinator == self.me {
                     return Some(self.turns.gate().handle(query, std::time::Instant::now()));

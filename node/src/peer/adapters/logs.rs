@@ -73,7 +73,7 @@ async fn begun(store: &LogStore, claim: ClaimId, handle: &Handle) -> bool {
         if store.has(claim) {
             return true;
         }
-        let lives = handle.read(move |brain, now| brain.view(now).is_own_claim_live(&claim));
+        let lives = handle.view(move |view| view.is_own_claim_live(&claim));
         if lives.await != Some(true) || changes.changed().await.is_err() {
             return store.has(claim);
         }

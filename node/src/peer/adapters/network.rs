@@ -150,7 +150,7 @@ pub fn start(cx: &Context, mesh: &Mesh, dispatch: Dispatch) {
     let reader = cx.handle.clone();
     mesh.serve_inquiries(Arc::new(move |id| {
         let handle = reader.clone();
-        async move { handle.read(move |brain, now| brain.view(now).invitation_route(&id)).await.flatten() }.boxed()
+        async move { handle.view(move |view| view.invitation_route(&id)).await.flatten() }.boxed()
     }));
     // The worker outlives `closing`, but the API's streams do not.
     supervise(Name::MeshEvents, &CancellationToken::new(), (cx.clone(), dispatch), |(cx, dispatch)| {
@@ -201,8 +201,7 @@ async fn carry(Context { handle, closing, .. }: &Context, dispatch: &mut Dispatc
                     if reply.is_closed() {
                         return;
                     }
-                    let refusal = handle.read(move |brain, now| {
-                        let view = brain.view(now);
+                    let refusal = handle.view(move |view| {
                         // This refusal names machines, so it needs an open invitation.
                         let feature = tunnel_feature.filter(|_| view.invitation_route(&invitation).is_some());
                         view.protocol_refusal(protocol).or_else(|| view.tunnel_refusal(feature?))
@@ -230,5 +229,5 @@ async fn carry(Context { handle, closing, .. }: &Context, dispatch: &mut Dispatc
 
 /// A removed peer may still connect to learn of its removal, but it gets no other service.
 async fn is_member(handle: &Handle, peer: PeerId) -> bool {
-    handle.read(move |brain, now| brain.view(now).has_departed(&peer)).await == Some(false)
+    handle.view(move |view| view.has_departed(&peer)).await == Some(false)
 }

@@ -33,8 +33,8 @@ impl Peers for PatientPeers {
         request: Request<Body>,
     ) -> BoxFuture<'_, Result<Response<Body>, CallError>> {
         let is_alive = move || {
-            self.handle.read(move |brain, now| {
-                let row = brain.view(now).machine(&peer.hex());
+            self.handle.view(move |view| {
+                let row = view.machine(&peer.hex());
                 row.is_some_and(|(_, row)| !matches!(row.state.as_str(), "suspect" | "down" | "left"))
             })
         };

@@ -54,12 +54,12 @@ pub struct ForwardedJoins(pub Handle);
 
 impl Forwarding for ForwardedJoins {
     fn may_forward(&self, invitation: InvitationId, inviter: PeerId) -> BoxFuture<'_, bool> {
-        let allowed = self.0.read(move |brain, now| brain.view(now).forwards_join(&invitation, &inviter));
+        let allowed = self.0.view(move |view| view.forwards_join(&invitation, &inviter));
         allowed.map(|allowed| allowed == Some(true)).boxed()
     }
 
     fn relay_chain(&self, relay: PeerId) -> BoxFuture<'_, Result<Vec<Arc<Stored>>, String>> {
-        let chain = self.0.read(move |brain, now| brain.view(now).admission_chain(&relay));
+        let chain = self.0.view(move |view| view.admission_chain(&relay));
         chain.map(|chain| chain.flatten().ok_or_else(|| "the relay is not a member".into())).boxed()
     }
 }

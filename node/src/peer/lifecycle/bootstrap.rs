@@ -120,7 +120,7 @@ fn is_over(view: &View<'_>, app: &App) -> bool {
 
 /// Logs that the hardware is not the one on record. `rialto status` reports it for as long as that is unconfirmed.
 pub async fn log_changed_hardware(me: PeerId, name: &str, handle: &Handle) {
-    if let Some(Some(changed)) = handle.read(move |brain, now| brain.view(now).unconfirmed_hardware(&me)).await {
+    if let Some(Some(changed)) = handle.view(move |view| view.unconfirmed_hardware(&me)).await {
         tracing::warn!(
             "the {changed} changed, so this machine may be a clone; it starts no task with a volume until its peers \
              or `rialto machine confirm {name}` confirm that it replaces the original"

@@ -54,7 +54,7 @@ pub async fn end_tasks(me: PeerId, handle: &Handle) {
     let mut changes = handle.changes();
     loop {
         changes.borrow_and_update();
-        let state = handle.read(move |brain, now| (live_tasks(brain.view(now), &me), brain.view(now).stops_held_ms()));
+        let state = handle.view(move |view| (live_tasks(view, &me), view.stops_held_ms()));
         let Some((live, held_ms)) = state.await else { return };
         if live.is_empty() {
             // Repeating the request changes nothing. Its reply arrives when all claims are durable.
@@ -82,7 +82,7 @@ pub async fn end_tasks(me: PeerId, handle: &Handle) {
 
 /// Waits until the lock group has this machine's rights back, so that other machines can replace its tasks.
 async fn rights_returned(handle: &Handle) {
-    while handle.read(|brain, now| brain.view(now).is_settling_rights()).await == Some(true) {
+    while handle.view(|view| view.is_settling_rights()).await == Some(true) {
         tokio::time::sleep(RIGHTS_POLL).await;
     }
 }

@@ -36,8 +36,7 @@ pub async fn end_copies(me: PeerId, copies: &Copies, handle: &Handle) {
     let followed = loop {
         let followed = followed_registers(me, copies);
         let primaries: Vec<PeerId> = followed.iter().map(|(_, register)| register.primary).collect();
-        let is_leaving =
-            handle.read(move |brain, now| primaries.iter().any(|peer| brain.view(now).is_shutting_down(peer)));
+        let is_leaving = handle.view(move |view| primaries.iter().any(|peer| view.is_shutting_down(peer)));
         let patience = if is_leaving.await == Some(true) { FOLLOW_MAX } else { handle.wait_time(GOSSIP_MAX, 12) };
         if followed.is_empty() || began.elapsed() >= patience {
             break followed;
@@ -47,7 +46,7 @@ pub async fn end_copies(me: PeerId, copies: &Copies, handle: &Handle) {
     copies.stop_all().await;
     let deadline = Instant::now() + handle.exchange_time(REMOVAL_MAX);
     while !followed.is_empty() && Instant::now() < deadline {
-        let reports = handle.read(|brain, now| brain.view(now).copy_reports()).await.unwrap_or_default();
+        let reports = handle.view(|view| view.copy_reports()).await.unwrap_or_default();
         let is_removed = |(volume, known): &(VolumeId, Register)| {
             let registers = reports.iter().filter(|(id, ..)| id == volume).flat_map(|(.., report)| &report.register);
             registers.filter(|newer| newer.version > known.version).any(|newer| !newer.in_sync.contains(&me))

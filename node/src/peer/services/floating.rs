@@ -137,10 +137,7 @@ async fn keep(setup: &Setup, address: Ipv4Addr, mut parting: watch::Receiver<Opt
             (Some(Parting::HandOver), _) => host.obstacle = Some("the machine is shutting down".into()),
             (None, _) => {}
         }
-        let read = setup.handle.watch(move |brain, now| {
-            let view = brain.view(now);
-            (view.floating_survey(address), view.own_proxy().trouble)
-        });
+        let read = setup.handle.watch_view(move |view| (view.floating_survey(address), view.own_proxy().trouble));
         let Some((survey, trouble)) = read.await else { return Ok(()) };
         host.ailment = trouble.map(|_| "its proxy does not serve".into());
         let action = keeper.step(&survey, &host);

@@ -38,7 +38,7 @@ impl ImageRetention {
     pub async fn earlier(&self, namespace: &str) -> io::Result<ImageUses> {
         let mut revisions = self.revisions.clone().lock_owned().await;
         let (namespace, key) = (namespace.to_owned(), namespace.to_owned());
-        let histories = self.handle.read(move |brain, now| brain.view(now).in_namespace(&namespace).histories());
+        let histories = self.handle.view(move |view| view.in_namespace(&namespace).histories());
         let histories = histories.await.ok_or_else(shutting_down)?;
         spawn_blocking(move || histories.images(revisions.entry(key).or_default())).await.map_err(io::Error::other)
     }
@@ -52,7 +52,7 @@ impl ImageRetention {
         unused_for: Option<Duration>,
     ) -> Result<Freed, ImageError> {
         let namespace = store.namespace().to_owned();
-        let survey = self.handle.read(move |brain, now| brain.view(now).in_namespace(&namespace).image_survey());
+        let survey = self.handle.view(move |view| view.in_namespace(&namespace).image_survey());
         let survey = survey.await.ok_or_else(shutting_down)?.unwrap_or_default();
         let may_go = |build: &ImageBuild| build.is_superseded || (unused_for.is_some() && !build.is_imported);
         let earlier = match survey.builds.iter().any(|build| may_go(build) && !survey.deployed.contains(build)) {

@@ -51,8 +51,7 @@ impl Locks {
     async fn removed_key_spaces(&self) -> Option<Vec<KeySpace>> {
         let stored = self.group.look(|replica| replica.store().spaces().map(|(space, _)| space.clone()).collect());
         let mut stored: Vec<KeySpace> = stored.await.ok().filter(|stored: &Vec<KeySpace>| !stored.is_empty())?;
-        let removed = self.handle.read(move |brain, now| {
-            let view = brain.view(now);
+        let removed = self.handle.view(move |view| {
             stored.retain(|space| space.tenant().is_some_and(|(name, own)| own < u64::from(view.incarnation_of(name))));
             stored
         });

@@ -80,7 +80,7 @@ impl Locks {
 
     /// Queries the members. One that does not respond keeps its last URL. Returns whether all responded.
     async fn learn_client_urls(&self, members: &[u64]) -> bool {
-        let read = self.handle.watch(|brain, now| (brain.view(now).machines(), brain.view(now).gateways().remote));
+        let read = self.handle.watch_view(|view| (view.machines(), view.gateways().remote));
         let Some((rows, remote)) = read.await else { return false };
         let remote = &remote;
         let ip_of = |address: &Option<String>| Some(address.as_ref()?.parse::<SocketAddr>().ok()?.ip());

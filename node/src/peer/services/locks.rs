@@ -278,7 +278,7 @@ impl Locks {
         if status.votes() {
             return status.voters;
         }
-        let Some(mut rows) = self.handle.read(|brain, now| brain.view(now).machines()).await else { return Vec::new() };
+        let Some(mut rows) = self.handle.view(|view| view.machines()).await else { return Vec::new() };
         rows.retain(|row| !row.this && row.state != "left" && row.state != "down");
         rows.sort_by_key(|row| std::cmp::Reverse(row.age_seconds));
         for (row, peer) in rows.iter().filter_map(|row| Some((row, PeerId::from_hex(&row.id)?))) {

@@ -84,7 +84,7 @@ impl Locks {
     async fn may_ask(&self, from: PeerId, request: &RegisterRequest) -> bool {
         let (Operation::Swap { expected, .. }, volume) = (&request.operation, request.volume) else { return true };
         expected.as_ref().is_some_and(|expected| expected.in_sync.contains(&from))
-            || self.handle.read(move |brain, now| brain.view(now).has_copy_record(&volume, &from)).await == Some(true)
+            || self.handle.view(move |view| view.has_copy_record(&volume, &from)).await == Some(true)
     }
 
     async fn execute_register(&self, request: &RegisterRequest) -> RegisterResult {

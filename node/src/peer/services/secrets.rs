@@ -70,16 +70,13 @@ impl SecretManager {
     }
 
     async fn key(&self, id: KeyId) -> Result<SecretKey, SecretError> {
-        let sealed = self.handle.read(move |brain, now| brain.view(now).sealed_key(&id));
+        let sealed = self.handle.view(move |view| view.sealed_key(&id));
         self.open_key(sealed.await.ok_or(SecretError::GoingDown)?.as_ref())
     }
 
     /// Returns the current encryption key, creating one if none exists.
     async fn current(&self) -> Result<(KeyId, SecretKey), SecretError> {
-        let found = self.handle.read(|brain, now| {
-            let view = brain.view(now);
-            (view.secret_key(), view.secret_readers())
-        });
+        let found = self.handle.view(|view| (view.secret_key(), view.secret_readers()));
         let (id, readers) = found.await.ok_or(SecretError::GoingDown)?;
         match id {
             Some(id) => Ok((id, self.key(id).await?)),
@@ -101,7 +98,7 @@ impl SecretManager {
         readers: &[rialto_protocol::base::ids::PeerId],
     ) -> Result<(), SecretError> {
         let sealed = readers.iter().filter_map(|peer| Some((*peer, key.seal_to(peer).ok()?))).collect();
-        let at = self.handle.read(move |brain, now| brain.view(now).secret_key_made(&id));
+        let at = self.handle.view(move |view| view.secret_key_made(&id));
         let at = at.await.ok_or(SecretError::GoingDown)?;
         self.handle.request(Request::Seal(Seal { key: id, at, sealed })).await?;
         Ok(())
@@ -132,7 +129,7 @@ impl SecretManager {
 
     async fn get(&self, name: &str) -> Result<Vec<u8>, SecretError> {
         let asked = name.to_string();
-        let found = self.handle.read(move |brain, now| brain.view(now).secret(&asked));
+        let found = self.handle.view(move |view| view.secret(&asked));
         let (secret, key) = found.await.ok_or(SecretError::GoingDown)?.ok_or(SecretError::NotSet)?;
         let sealed = secret.sealed.ok_or(SecretError::NotSet)?;
         Ok(self.open_key(key.as_ref())?.unseal(name, &sealed)?)
@@ -180,7 +177,7 @@ impl Worker for KeyKeeper {
     }
 
     async fn step(&mut self) -> Result<Next, Failure> {
-        let duty = self.0.handle.read(|brain, now| brain.view(now).secret_duty()).await.or_closed()?;
+        let duty = self.0.handle.view(|view| view.secret_duty()).await.or_closed()?;
         if !duty.is_none() {
             self.0.serve(duty).await.map_err(|error| format!("cannot distribute or rotate the secret key: {error}"))?;
         }

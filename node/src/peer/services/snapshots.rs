@@ -168,7 +168,7 @@ impl Scheduler {
 
 async fn take(snapshots: &Snapshots, handle: &Handle, volume: &Volume) -> io::Result<Snapshot> {
     let namespace = unqualify(&volume.name).0.to_owned();
-    let room = handle.read(move |brain, now| brain.view(now).in_namespace(&namespace).disk_room()).await;
+    let room = handle.view(move |view| view.in_namespace(&namespace).disk_room()).await;
     snapshots.take(volume, Origin::Schedule, room.ok_or(io::ErrorKind::Interrupted)?, Arc::default()).await
 }
 

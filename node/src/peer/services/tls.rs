@@ -164,7 +164,7 @@ impl TlsService {
         secrets: &SecretManager,
         addresses: &[String],
     ) -> Result<(), TlsError> {
-        let Some(mut roots) = handle.read(|brain, now| brain.view(now).tls_roots()).await else { return Ok(()) };
+        let Some(mut roots) = handle.view(|view| view.tls_roots()).await else { return Ok(()) };
         self.needed_since = roots.create_after_ms.map(|_| self.needed_since.unwrap_or_else(Instant::now));
         let waited = self.needed_since.zip(roots.create_after_ms);
         let mut created = Ok(());

@@ -157,7 +157,7 @@ impl Worker {
             let stream = open_transfer(&*self.peers, to, &id, &volume).await;
             return stream.map_err(|problem| io::Error::other(problem.into_body().message));
         }
-        let expected = self.handle.read(move |brain, now| brain.view(now).expected_copy(&to, &id, &volume)).await;
+        let expected = self.handle.view(move |view| view.expected_copy(&to, &id, &volume)).await;
         let (copy, name) = expected.flatten().ok_or_else(|| io::Error::other("the conversion has ended"))?;
         let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
         background::spawn(transfer::receive(VolumeStore::open(&self.data)?, copy, name, theirs));
@@ -165,7 +165,7 @@ impl Worker {
     }
 
     async fn open(&self, volumes: Vec<VolumeId>) -> io::Result<Vec<Source>> {
-        let own = self.handle.read(|brain, now| brain.view(now).own_volumes()).await.unwrap_or_default();
+        let own = self.handle.view(|view| view.own_volumes()).await.unwrap_or_default();
         let data = self.data.clone();
         on_thread(move || {
             let store = VolumeStore::open(&data)?;

@@ -125,6 +125,6 @@ async fn delete_if_obsolete(store: AnonymousVolumes, handle: &Handle, tasks: Vec
     let nominating = store.clone();
     let tasks: BTreeSet<TaskId> =
         on_thread(move || nominating.nominate(&tasks).map(|()| tasks.into_iter().collect())).await?;
-    let confirmed = handle.read(|brain, now| brain.view(now).obsolete_anonymous_volumes(tasks)).await;
+    let confirmed = handle.view(|view| view.obsolete_anonymous_volumes(tasks)).await;
     on_thread(move || store.delete(&confirmed.unwrap_or_default())).await
 }

@@ -101,7 +101,7 @@ async fn invite(context: &Context, id: InvitationId, ttl_ms: u64) -> Result<Stri
     let drawn = context.inviter.draw();
     let token = Invitation { invitation: id, ..Invitation::parse(&drawn.token).map_err(failure)? }.encode();
     context.handle.request(Request::Invite { invitation: id, secret_hash: drawn.secret_hash, uses: 1, ttl_ms }).await?;
-    let relays = context.handle.read(|brain, now| brain.view(now).join_relay_addresses()).await;
+    let relays = context.handle.view(|view| view.join_relay_addresses()).await;
     Ok(invitation::with_relays(token, &relays.ok_or_else(Problem::going_down)?))
 }
 
@@ -123,8 +123,7 @@ async fn retire(context: &Context, removing: &Mutex<()>, peer: PeerId) -> Result
     loop {
         let turn = removing.lock().await;
         let voters = voters(context).await;
-        let rows =
-            context.handle.read(|brain, now| brain.view(now).machines()).await.ok_or_else(Problem::going_down)?;
+        let rows = context.handle.view(|view| view.machines()).await.ok_or_else(Problem::going_down)?;
         let up = rows.iter().filter(|row| !matches!(row.state.as_str(), "down" | "left" | "suspect"));
         let up: Vec<u64> = up.filter_map(|row| PeerId::from_hex(&row.id)).map(|one| node_id(&one.0)).collect();
         if keeps_quorum(&voters, &up, node_id(&peer.0)) {

@@ -124,7 +124,7 @@ async fn run(task: &SystemTask, exec: &Exec, output_bytes_max: usize) -> Result<
 async fn until_drain(handle: Handle, machine: PeerId) {
     loop {
         let changed = handle.cluster_change();
-        let is_draining = handle.watch(move |brain, now| brain.view(now).draining_machines().contains(&machine));
+        let is_draining = handle.watch_view(move |view| view.draining_machines().contains(&machine));
         if is_draining.await != Some(false) || !changed.await {
             return;
         }

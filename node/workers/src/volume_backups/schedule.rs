@@ -41,7 +41,7 @@ async fn run(weak: &Weak<Context>, begin: Instant, running: &mut JoinSet<()>) ->
     loop {
         let (cluster_change, began) = (handle.cluster_change(), Instant::now());
         changes.mark_unchanged();
-        let jobs = handle.read(|brain, now| brain.view(now).own_backup_jobs()).await.or_closed()?;
+        let jobs = handle.view(|view| view.own_backup_jobs()).await.or_closed()?;
         let has_volumes = jobs.is_some();
         let (due, later): (Vec<_>, Vec<_>) =
             jobs.into_iter().flatten().partition(|job| job.due_in_ms == 0 || job.is_unfinished);

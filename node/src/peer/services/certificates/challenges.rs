@@ -46,10 +46,7 @@ pub(super) async fn serve(
 async fn find(handle: &Handle, peers: &dyn Peers, host: &str) -> Option<Vec<ChallengeAnswer>> {
     let read = || {
         let host = host.to_owned();
-        handle.read(move |brain, now| {
-            let view = brain.view(now);
-            (view.challenge_answers(&host), view.likely_orderers(&host))
-        })
+        handle.view(move |view| (view.challenge_answers(&host), view.likely_orderers(&host)))
     };
     let (known, orderers) = read().await?;
     let mut responses: FuturesUnordered<_> =

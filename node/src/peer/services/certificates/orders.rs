@@ -100,7 +100,7 @@ impl Orderer {
         self.record(CertificateChange::Begin(order.clone())).await?;
         sleep(announce).await;
         let announced = order.clone();
-        if self.handle.read(move |brain, now| brain.view(now).may_place(&announced)).await != Some(true) {
+        if self.handle.view(move |view| view.may_place(&announced)).await != Some(true) {
             self.record(CertificateChange::End(order, OrderEnd::Withdrawn)).await?;
             sleep(RETRY_DELAY).await;
             return Ok(());
