@@ -20,7 +20,6 @@ use crate::http::extract::{NoOptions, Options, Segment, Segments};
 use crate::http::forward::Duplex;
 use crate::http::ndjson::{Lines, stream_of};
 use crate::http::principal::Identity;
-use crate::tasks::command::send;
 use crate::tasks::sessions::{bridge, require_role, require_upgrade};
 use crate::volumes::{find, reject_if_forwarded, send_bare};
 
@@ -68,7 +67,7 @@ pub async fn start(
 async fn relay(mut reported: watch::Receiver<VolumeBackupLine>, lines: Lines) {
     loop {
         let line = reported.borrow_and_update().clone();
-        send(&lines, &line).await;
+        lines.send(&line).await;
         if !matches!(line, VolumeBackupLine::Progress { .. }) {
             return;
         }

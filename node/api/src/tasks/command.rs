@@ -54,7 +54,7 @@ pub async fn run(
             () = lines.closed() => return,
         };
         drop(session);
-        send(&lines, &last).await;
+        lines.send(&last).await;
         drop(permit);
     });
     Ok(stream_of(body))
@@ -84,10 +84,6 @@ pub(super) async fn relay(session: &mut SessionClient, lines: &Lines) -> Command
             Ok(_) => continue,
             Err(problem) => return CommandLine::Failed(problem.into_body()),
         };
-        send(lines, &CommandLine::Output { stream: stream.into(), data: STANDARD.encode(bytes) }).await;
+        lines.send(&CommandLine::Output { stream: stream.into(), data: STANDARD.encode(bytes) }).await;
     }
-}
-
-pub async fn send(lines: &Lines, line: &(impl Serialize + Sync)) {
-    lines.send(line).await;
 }

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc::{self, error::SendTimeoutError};
 
-use super::command::{CommandLine, opening, relay, send};
+use super::command::{CommandLine, opening, relay};
 use super::session_client::SessionClient;
 use super::sessions::open_exec;
 use crate::Shared;
@@ -126,7 +126,7 @@ pub async fn open(
     let (lines, body) = Lines::open();
     background::spawn(async move {
         let mut output = SessionClient::new(Box::new(tokio::io::join(reader, tokio::io::sink())));
-        send(&lines, &TerminalLine::Opened { terminal: id.clone() }).await;
+        lines.send(&TerminalLine::Opened { terminal: id.clone() }).await;
         let last = tokio::select! {
             last = relay(&mut output, &lines) => Some(last),
             () = write(writer, open.encode(), frames) => None,
@@ -138,7 +138,7 @@ pub async fn open(
         // Dropping the session hangs up the program.
         drop(output);
         if let Some(last) = last {
-            send(&lines, &TerminalLine::Command(last)).await;
+            lines.send(&TerminalLine::Command(last)).await;
         }
         drop(permit);
     });
