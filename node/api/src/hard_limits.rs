@@ -43,8 +43,8 @@ pub(super) async fn set(api: &Shared, namespace: &Namespace, body: &NamespaceBod
     }
     api.handle.request(Request::RequireProtocol { protocol: PROTOCOL_SAFETY, feature: "a hard limit".into() }).await?;
     let (name, limit) = (namespace.name.clone(), namespace.quota.limit.clone());
-    let requests = api.handle.view(move |view| view.hard_limit_requests(&name, &limit));
-    for request in requests.await.ok_or_else(Problem::going_down)? {
+    let requests = api.read_unconfined(move |view| view.hard_limit_requests(&name, &limit));
+    for request in requests.await? {
         send(api, request, "setting a hard limit").await?;
     }
     Ok(())
@@ -78,11 +78,11 @@ pub async fn declare_off(
     Segment(name): Segment,
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<DeclaredOff>>, Problem> {
-    let found = api.handle.view(move |view| {
+    let found = api.read_unconfined(move |view| {
         let hard = view.namespaces().filter(|namespace| namespace.quota.hard).map(|namespace| namespace.name.clone());
         view.find_machine(&name, Eligible::Removable).map(|found| (found, hard.collect::<Vec<_>>()))
     });
-    let ((peer, row), namespaces) = found.await.ok_or_else(Problem::going_down)??;
+    let ((peer, row), namespaces) = found.await??;
     if !matches!(row.state.as_str(), "down" | "left") {
         let problem = Problem::invalid(format!("{} is not down, so its tasks may be running", row.name)).at("machine");
         return Err(problem.hint("switch it off, and wait until `rialto machine ls` shows it as down"));

@@ -20,6 +20,16 @@ use super::pools::exhausted;
 use super::tasks::watch::Watcher;
 use super::{Api, Shared};
 
+impl Api {
+    /// Reads the brain's current view outside any caller's namespace and share of reads.
+    pub(super) async fn read_unconfined<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(View<'_>) -> T + Send + 'static,
+    ) -> Result<T, Problem> {
+        self.handle.view(read).await.ok_or_else(Problem::going_down)
+    }
+}
+
 impl Shared {
     /// The API as the daemon itself uses it in a namespace. `user` appears in events.
     pub(super) fn of_daemon(api: Arc<Api>, namespace: &str, user: &str) -> Self {

@@ -95,7 +95,7 @@ pub async fn revoke(
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<RevokedToken>>, Problem> {
     let (by, given) = (api.caller.authority.clone(), verified(&name));
-    let found = api.handle.view(move |view| {
+    let found = api.read_unconfined(move |view| {
         let grant = given.map_or_else(|| find(view, &by, &name), Ok)?;
         let mut revoked = RevokedToken::default();
         (revoked.id, revoked.user) = (grant.id.hex(), grant.user.clone());
@@ -103,7 +103,7 @@ pub async fn revoke(
         let scope = audit_scope(grant.namespaces.keys());
         Ok::<_, Problem>((Request::RevokeToken { grant, by }, revoked, scope))
     });
-    let (request, revoked, scope) = found.await.ok_or_else(Problem::going_down)??;
+    let (request, revoked, scope) = found.await??;
     api.handle.request(request).await?;
     api.trail.namespace(&scope).target(&revoked.user).detail(&format!("id={}", revoked.id));
     api.answer_with(revoked).await

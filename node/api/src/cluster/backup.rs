@@ -21,7 +21,6 @@ use rialto_protocol::model::certificate::is_cluster_secret;
 use rialto_protocol::model::cluster_backup::SECRET;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::secret::registry_of;
-use rialto_protocol::view::View;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::Semaphore;
@@ -76,7 +75,7 @@ pub(super) async fn collect_state(api: &Api, allow_stale: bool) -> Result<(Backu
     let (ledger_warning, locks) = tokio::join!(catch_up(api, allow_stale), lock_store(api, allow_stale));
     let (locks, locks_warning) = locks?;
     summary.warnings.extend(ledger_warning?.into_iter().chain(locks_warning));
-    let read = view(api, |view| {
+    let read = api.read_unconfined(|view| {
         let cluster = ClusterId::from_hex(&view.status().cluster_id).unwrap_or_default();
         let origin = Origin { cluster, taken_at: view.cluster_time(), version: env!("CARGO_PKG_VERSION").into() };
         (origin, view.backup(), view.secret_versions())
@@ -107,7 +106,7 @@ pub(super) async fn seal(backup: Backup, passphrase: String) -> Result<Vec<u8>, 
 
 /// `GET /v1/backup/position`: how far this peer has read each member's records.
 pub async fn position(api: Shared) -> Result<Json<Vec<(String, u64)>>, Problem> {
-    let position = view(&api, |view| view.ledger_position()).await?;
+    let position = api.read_unconfined(|view| view.ledger_position()).await?;
     Ok(Json(position.into_iter().map(|(owner, seq)| (owner.hex(), seq)).collect()))
 }
 
@@ -130,7 +129,7 @@ pub async fn locks(api: Shared, Options(options): Options<LocksOptions>) -> Resu
 
 /// Waits until this peer holds the records that other members hold now. Returns a warning if that is not certain.
 async fn catch_up(api: &Api, allow_stale: bool) -> Result<Option<String>, Problem> {
-    let members = view(api, |view| {
+    let members = api.read_unconfined(|view| {
         let members = view.other_members().into_iter();
         members.map(|(peer, is_down)| Machine { is_down, ..Machine::of(&view, peer) }).collect::<Vec<_>>()
     });
@@ -151,7 +150,7 @@ async fn catch_up(api: &Api, allow_stale: bool) -> Result<Option<String>, Proble
         entries.filter_map(|(owner, seq)| Some((PeerId::from_hex(&owner)?, seq))).collect();
     let reached = retry(|| async {
         let position = position.clone();
-        match view(api, move |view| view.has_reached(&position)).await? {
+        match api.read_unconfined(move |view| view.has_reached(&position)).await? {
             true => Ok(()),
             false => Err(Problem::new(ErrorCode::Unreachable, "this peer has not caught up with the other machines")),
         }
@@ -232,13 +231,6 @@ async fn secrets(api: &Api, versions: &[(String, u64)]) -> Result<Vec<PlainSecre
         secrets.extend(value.map(|value| PlainSecret { name: name.clone(), set_at: *set_at, value }));
     }
     Ok(secrets)
-}
-
-pub(super) async fn view<T: Send + 'static>(
-    api: &Api,
-    read: impl FnOnce(View<'_>) -> T + Send + 'static,
-) -> Result<T, Problem> {
-    api.handle.view(read).await.ok_or_else(Problem::going_down)
 }
 
 /// Repeats a step until it succeeds or [`RETRY_FOR`] has passed.

@@ -29,11 +29,11 @@ pub async fn confirm(
     _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
     let asked = name.clone();
-    let found = api.handle.view(move |view| {
+    let found = api.read_unconfined(move |view| {
         let (peer, row) = view.find_machine(&asked, Eligible::Up)?;
         Ok::<_, Problem>((peer, row, view.unconfirmed_hardware(&peer).is_some()))
     });
-    let (peer, row, changed) = found.await.ok_or_else(Problem::going_down)??;
+    let (peer, row, changed) = found.await??;
     if peer == api.me {
         api.handle.request(event::Request::ConfirmHardware).await?;
         return Ok(api.answer_with(Confirmed { machine: row.name, changed }).await?.into_response());

@@ -88,8 +88,8 @@ pub async fn revoke(
 ) -> Result<Json<Envelope<RevokedInvitation>>, Problem> {
     catch_up(&api.handle).await?;
     let found =
-        api.handle.view(move |view| find(view, &name).map(|(id, inviter)| (id, inviter, !view.is_revoked(&id))));
-    let (id, inviter, changed) = found.await.ok_or_else(Problem::going_down)??;
+        api.read_unconfined(move |view| find(view, &name).map(|(id, inviter)| (id, inviter, !view.is_revoked(&id))));
+    let (id, inviter, changed) = found.await??;
     api.request(Request::Revoke { invitation: id, inviter }).await?;
     api.answer(move |view| {
         let mut revoked = RevokedInvitation::default();

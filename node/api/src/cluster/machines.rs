@@ -144,8 +144,7 @@ pub struct Unfrozen {
 }
 
 pub async fn unfreeze(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Unfrozen>>, Problem> {
-    let held = api.handle.view(|view| view.status().holding_back);
-    let released = held.await.ok_or_else(Problem::going_down)?;
+    let released = api.read_unconfined(|view| view.status().holding_back).await?;
     api.request(event::Request::Unfreeze).await?;
     api.answer_with(Unfrozen { released }).await
 }
@@ -178,7 +177,7 @@ pub async fn remove(
     Options(RemoveOptions { force, last }): Options<RemoveOptions>,
 ) -> Result<Json<Envelope<Removed>>, Problem> {
     catch_up(&api.handle).await?;
-    let found = api.handle.view(move |view| {
+    let found = api.read_unconfined(move |view| {
         let (peer, row) = removal_target(view, &name, force || last.is_some())?;
         let revoked = view.revoked_by_removal(&peer).iter().map(InvitationId::hex).collect();
         Ok::<_, Problem>((
@@ -186,7 +185,7 @@ pub async fn remove(
             Removed { machine: row.name, id: row.id, revoked, affected: view.machine_dependents(&peer) },
         ))
     });
-    let (peer, removed) = found.await.ok_or_else(Problem::going_down)??;
+    let (peer, removed) = found.await??;
     api.request(event::Request::Depart { peer, force, last }).await?;
     api.answer_with(removed).await
 }
@@ -210,8 +209,7 @@ pub fn removal_target(view: View<'_>, name: &str, force: bool) -> Result<(PeerId
 /// Starts or ends a drain. The request is forwarded to the machine, which is the only writer of its record.
 async fn set_draining(api: &Shared, identity: Identity, name: String, on: bool) -> Result<Response, Problem> {
     let asked = name.clone();
-    let found = api.handle.view(move |view| view.find_machine(&asked, Eligible::Up));
-    let (peer, row) = found.await.ok_or_else(Problem::going_down)??;
+    let (peer, row) = api.read_unconfined(move |view| view.find_machine(&asked, Eligible::Up)).await??;
     if peer == api.me {
         api.handle.request(event::Request::Drain { on }).await?;
         return Ok(api.answer_with(Drained { machine: row.name, draining: on }).await?.into_response());

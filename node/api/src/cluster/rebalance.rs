@@ -15,8 +15,7 @@ pub async fn plan(api: Shared) -> Result<Json<Envelope<Rebalance>>, Problem> {
 
 /// Starts the planned moves. Each steward moves one task of an app at a time.
 pub async fn begin(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Rebalance>>, Problem> {
-    let planned = api.handle.view(|view| view.rebalance());
-    let (mut plan, moves) = planned.await.ok_or_else(Problem::going_down)?;
+    let (mut plan, moves) = api.read_unconfined(|view| view.rebalance()).await?;
     if !moves.is_empty() {
         api.handle.request(event::Request::Relocate(moves)).await?;
         plan.begun = true;

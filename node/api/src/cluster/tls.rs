@@ -9,8 +9,8 @@ use crate::http::error::Problem;
 
 /// Needs no token, so that a client can learn of a machine's removal before it sends its token to that machine.
 pub async fn info(api: Shared) -> Result<Json<TlsInfo>, Problem> {
-    let found = api.handle.view(|view| (view.tls_addresses(), view.tls_roots().served.first().copied()));
-    let (mut info, current) = found.await.ok_or_else(Problem::going_down)?;
+    let found = api.read_unconfined(|view| (view.tls_addresses(), view.tls_roots().served.first().copied()));
+    let (mut info, current) = found.await?;
     // A new member may have the root before it has the key to decrypt it.
     if let Some(name) = current
         && let Ok(Some(stored)) = api.secrets.read(name.to_string()).await

@@ -9,8 +9,8 @@ use crate::Api;
 use crate::http::error::Problem;
 
 pub(super) async fn collect(scrape: &mut Scrape, api: &Api) -> Result<(), Problem> {
-    let risks = api.handle.view(|view| risks(&view, CLUSTER));
-    if let Some(risks) = risks.await.ok_or_else(Problem::going_down)? {
+    let risks = api.read_unconfined(|view| risks(&view, CLUSTER));
+    if let Some(risks) = risks.await? {
         scrape.add(&metric::FORECAST_RISKS, &[], risks.len() as f64);
     }
     Ok(())

@@ -92,8 +92,7 @@ async fn collect_locks(scrape: &mut Scrape, api: &Api) -> Result<(), Problem> {
     scrape.add_flag(&metric::LOCKS_UP, &[], group.is_some());
     scrape.add_flag(&metric::LOCKS_IS_VOTER, &[], voter.is_some());
     let Some((status, integrity)) = voter else { return Ok(()) };
-    let live = api.handle.view(|view| view.live_members());
-    let live: Vec<PeerId> = live.await.ok_or_else(Problem::going_down)?;
+    let live: Vec<PeerId> = api.read_unconfined(|view| view.live_members()).await?;
     let alive = live.iter().filter(|peer| status.voters.contains(&node_id(&peer.0))).count();
     scrape.add_flag(&metric::LOCKS_HAS_LEADER, &[], status.leader != 0);
     scrape.add_flag(&metric::LOCKS_IS_LEADER, &[], status.leader == status.node);

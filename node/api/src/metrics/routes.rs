@@ -12,8 +12,8 @@ const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 /// Adds the metrics of the namespace `only`, or those of all namespaces and of the proxy.
 pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>) -> Result<(), Problem> {
-    let state = api.handle.view(|view| view.has_routes().then(|| (view.routes(), view.certificate_expiries())));
-    let Some((mut routes, expiries)) = state.await.ok_or_else(Problem::going_down)? else { return Ok(()) };
+    let state = api.read_unconfined(|view| view.has_routes().then(|| (view.routes(), view.certificate_expiries())));
+    let Some((mut routes, expiries)) = state.await? else { return Ok(()) };
     let is_meant = |namespace: &str| only.as_deref().is_none_or(|only| only == namespace);
     for (namespace, host, at_ms) in expiries.iter().filter(|(namespace, ..)| is_meant(namespace)) {
         scrape.add(&metric::ROUTE_CERTIFICATE_EXPIRY, &[namespace, host], (at_ms / 1_000) as f64);

@@ -41,7 +41,7 @@ impl Survey {
 
     /// `reports` is `None` without a task network.
     pub(crate) async fn of(api: &Api, reports: Option<Vec<PathReport>>) -> Result<Self, Problem> {
-        let ends = api.handle.view(|view| view.path_ends()).await.ok_or_else(Problem::going_down)?;
+        let ends = api.read_unconfined(|view| view.path_ends()).await?;
         let mut paths = Vec::new();
         if let Some(reports) = reports.filter(|_| ends.get(&api.me).is_some_and(|own| own.has_subnet)) {
             let reports: BTreeMap<PeerId, &PathReport> = reports.iter().map(|report| (report.peer, report)).collect();

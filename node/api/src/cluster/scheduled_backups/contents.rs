@@ -9,7 +9,7 @@ use super::images::Selection;
 use super::internal;
 use crate::Api;
 use crate::backup::archive;
-use crate::cluster::backup::{RUNNING, collect_state, seal, view};
+use crate::cluster::backup::{RUNNING, collect_state, seal};
 use crate::http::error::Problem;
 
 /// The size of the parts in which the backup file goes to restic.
@@ -22,7 +22,7 @@ pub async fn store(
     with_images: bool,
 ) -> Result<(Saved, BTreeSet<String>), Problem> {
     let (cluster, file) = state(api, passphrase).await?;
-    let mut images = Selection::of(api, view(api, move |view| view.own_images(with_images)).await?).await?;
+    let mut images = Selection::of(api, api.read_unconfined(move |view| view.own_images(with_images)).await?).await?;
     let mut upload = restic.upload(archive::NAME, &cluster.hex()).await?;
     upload.write(archive::head(images.names(), images.bytes(), file.len() as u64).map_err(internal)?).await?;
     write_file(&mut upload, file).await?;

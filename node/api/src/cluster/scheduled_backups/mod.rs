@@ -18,7 +18,6 @@ use rialto_protocol::event;
 use rialto_protocol::model::cluster_backup::{BackupChange, FEATURE, SECRET};
 use rialto_protocol::wire::PROTOCOL_POOL;
 
-use super::backup::view;
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options};
 use crate::http::principal::Identity;
@@ -32,7 +31,7 @@ pub async fn read(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<Cl
 }
 
 async fn status(api: &Api) -> Result<Json<Envelope<ClusterBackupStatus>>, Problem> {
-    let status = view(api, |view| {
+    let status = api.read_unconfined(|view| {
         let mut status = view.cluster_backup().unwrap_or_default();
         status.awaited = view.awaited_reasons();
         status
@@ -57,7 +56,7 @@ pub async fn set(
     body.policy.to = target.to_string();
     let (to, _slot) = (body.policy.to.clone(), api.follower()?);
     let (peer, machine) =
-        view(&api, move |view| view.backup_machine(&to).map(|peer| (peer, view.name_of(&peer)))).await??;
+        api.read_unconfined(move |view| view.backup_machine(&to).map(|peer| (peer, view.name_of(&peer)))).await??;
     if peer != api.me && !matches!(identity, Identity::Peer(_)) {
         let request = Request::put("/v1/backup/schedule").header(header::CONTENT_TYPE, "application/json");
         let request = request.body(Body::from(serde_json::json!(body).to_string())).map_err(internal)?;
@@ -80,14 +79,15 @@ pub async fn set(
 
 pub async fn remove(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<ClusterBackupStatus>>, Problem> {
     record(&api.context, BackupChange::Set { user: api.user(), policy: None }).await?;
-    if view(&api, |view| view.has_secret(SECRET)).await? {
+    if api.read_unconfined(|view| view.has_secret(SECRET)).await? {
         api.secrets.put(SECRET.into(), None).await?;
     }
     status(&api).await
 }
 
 pub async fn request(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<ClusterBackupStatus>>, Problem> {
-    let machine = view(&api, |view| view.cluster_backup()?.policy.map(|policy| view.backup_machine(&policy.to)));
+    let machine =
+        api.read_unconfined(|view| view.cluster_backup()?.policy.map(|policy| view.backup_machine(&policy.to)));
     machine.await?.transpose()?;
     record(&api.context, BackupChange::Request).await?;
     status(&api).await
