@@ -7,6 +7,7 @@ use rialto_protocol::view::Eligible;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::machines::check_forwarding;
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{NoOptions, Options, Segment};
@@ -38,13 +39,6 @@ pub async fn confirm(
         api.handle.request(event::Request::ConfirmHardware).await?;
         return Ok(api.answer_with(Confirmed { machine: row.name, changed }).await?.into_response());
     }
-    if let Identity::Peer(_) = identity {
-        // The calling peer resolved the name differently. Its request is never forwarded again.
-        return Err(Problem::not_found(format!("local machine {name}")).at("machine"));
-    }
-    if matches!(row.state.as_str(), "down" | "left") {
-        let message = format!("{} is {}; start it, or run the command on that machine", row.name, row.state);
-        return Err(Problem::unreachable(&row.name, message));
-    }
+    check_forwarding(&identity, &name, &row, "start it, or run the command on that machine")?;
     send_bare(&api, peer, &row.name, Method::POST, format!("/v1/machines/{}/confirm", peer.hex())).await
 }

@@ -8,6 +8,7 @@ use rialto_protocol::api::MachineLabels;
 use rialto_protocol::event;
 use rialto_protocol::view::Eligible;
 
+use super::machines::check_forwarding;
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{Json, Segment};
@@ -30,13 +31,7 @@ pub async fn change(
         let row = api.answer(move |view| view.machine(&row.id).map(|(_, row)| row).ok_or_else(Problem::going_down));
         return Ok(row.await?.into_response());
     }
-    if let Identity::Peer(_) = identity {
-        return Err(Problem::not_found(format!("local machine {name}")).at("machine"));
-    }
-    if matches!(row.state.as_str(), "down" | "left") {
-        let message = format!("{} is {}; only the machine itself can change its labels", row.name, row.state);
-        return Err(Problem::unreachable(&row.name, message));
-    }
+    check_forwarding(&identity, &name, &row, "only the machine itself can change its labels")?;
     let body = Body::from(serde_json::json!(body).to_string());
     let request = Request::patch(format!("/v1/machines/{}/labels", peer.hex())).body(body);
     let answer = api.peers.call(peer, request.map_err(|error| Problem::invalid(error.to_string()))?).await;

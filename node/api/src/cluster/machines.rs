@@ -214,14 +214,19 @@ async fn set_draining(api: &Shared, identity: Identity, name: String, on: bool) 
         api.handle.request(event::Request::Drain { on }).await?;
         return Ok(api.answer_with(Drained { machine: row.name, draining: on }).await?.into_response());
     }
+    check_forwarding(&identity, &name, &row, "only the machine itself can start or end its drain")?;
+    let action = if on { "drain" } else { "undrain" };
+    send_bare(&api, peer, &row.name, Method::POST, format!("/v1/machines/{}/{action}", peer.hex())).await
+}
+
+/// Checks that a request may be forwarded to the machine that the caller calls `name`.
+pub(super) fn check_forwarding(identity: &Identity, name: &str, row: &MachineRow, advice: &str) -> Result<(), Problem> {
     if let Identity::Peer(_) = identity {
         // The calling peer resolved the name differently. Its request is never forwarded again.
         return Err(Problem::not_found(format!("local machine {name}")).at("machine"));
     }
     if matches!(row.state.as_str(), "down" | "left") {
-        let message = format!("{} is {}; only the machine itself can start or end its drain", row.name, row.state);
-        return Err(Problem::unreachable(&row.name, message));
+        return Err(Problem::unreachable(&row.name, format!("{} is {}; {advice}", row.name, row.state)));
     }
-    let action = if on { "drain" } else { "undrain" };
-    send_bare(&api, peer, &row.name, Method::POST, format!("/v1/machines/{}/{action}", peer.hex())).await
+    Ok(())
 }
