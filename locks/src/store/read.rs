@@ -15,6 +15,12 @@ impl Store {
         Ok(Applied { revision: self.revision, answer: OpResult::Range(self.find(range, self.revision)) })
     }
 
+    /// Reads one key at the latest revision.
+    #[doc(hidden)]
+    pub fn latest(&self, key: &str) -> Option<Arc<KeyValue>> {
+        self.keys.get(key.as_bytes()).cloned()
+    }
+
     /// Iterates over the keys of a span, in order.
     pub(super) fn within<'a>(&'a self, span: &'a Span) -> impl Iterator<Item = &'a Arc<KeyValue>> {
         let key = span.key.as_slice();

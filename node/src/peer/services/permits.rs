@@ -2,7 +2,7 @@
 //!
 //! [`Permits`] decides. This module reads a service's register, and writes the change if the key is still unchanged.
 
-use rialto_locks::kv::{Compare, Delete, Op, OpResult, Put, Range, Relation, RequestError, Span, Target, Txn};
+use rialto_locks::kv::{Compare, Delete, Op, OpResult, Put, Relation, RequestError, Span, Target, Txn};
 use rialto_locks::wire::Request;
 use rialto_locks::{KeySpace, Store};
 use rialto_locks_service::Group;
@@ -37,11 +37,7 @@ pub(super) async fn execute(
 /// Computes the response to a request, and the transaction that must succeed before it is sent.
 fn prepare(store: &Store, request: &PermitRequest) -> Result<(Permits, Option<Txn>), PermitsError> {
     let key = format!("{PREFIX}{}", request.name);
-    let stored = match store.range(&Range::of(Span::one(key.clone()))).map(|applied| applied.answer) {
-        Ok(OpResult::Range(mut found)) => found.keys.pop(),
-        // A read of the latest revision fails only for an empty key.
-        _ => None,
-    };
+    let stored = store.latest(&key);
     let before = stored.as_ref().map(|stored| Permits::decode(&stored.value)).transpose()?.unwrap_or_default();
     let mut after = before.clone();
     after.apply(request);

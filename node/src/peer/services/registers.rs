@@ -5,7 +5,7 @@
 use std::io;
 
 use futures::future::select_ok;
-use rialto_locks::kv::{Compare, Delete, Op, OpResult, Put, Range, Relation, RequestError, Span, Target, Txn};
+use rialto_locks::kv::{Compare, Delete, Op, OpResult, Put, Relation, RequestError, Span, Target, Txn};
 use rialto_locks::wire::Request;
 use rialto_locks::{KeySpace, Store};
 use rialto_node_mesh::PeerStream;
@@ -116,11 +116,7 @@ impl Locks {
 /// is sent.
 fn prepare(store: &Store, epoch: u64, request: &RegisterRequest) -> Result<(RegisterReply, Option<Txn>), String> {
     let key = format!("{PREFIX}{}", request.volume.hex());
-    let stored = match store.range(&Range::of(Span::one(key.clone()))).map(|applied| applied.answer) {
-        Ok(OpResult::Range(mut found)) => found.keys.pop(),
-        // A read of the latest revision fails only for an empty key.
-        _ => None,
-    };
+    let stored = store.latest(&key);
     let before = stored.as_ref().map(|stored| wire::decode::<Register>(&stored.value)).transpose();
     let before = before.map_err(|error| format!("cannot read the register: {error}"))?;
     let mut after = before.clone();

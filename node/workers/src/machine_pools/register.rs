@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use axum::http::{Request, header};
-use rialto_locks::kv::{Compare, Op, OpResult, Put, Range, Relation, RequestError, Span, Target, Txn};
+use rialto_locks::kv::{Compare, Op, OpResult, Put, Relation, RequestError, Span, Target, Txn};
 use rialto_locks::{KeySpace, Store, wire};
 use rialto_locks_service::Group;
 use rialto_protocol::api::ErrorCode;
@@ -90,11 +90,7 @@ async fn here(group: &Group, pool: &str, operation: &PoolRegisterBody) -> Result
 
 /// Computes the value after an operation, and the transaction that must succeed before it is reported.
 fn prepare(store: &Store, key: String, operation: PoolRegisterBody) -> (Option<String>, Option<Txn>) {
-    let stored = match store.range(&Range::of(Span::one(key.clone()))).map(|applied| applied.answer) {
-        Ok(OpResult::Range(mut found)) => found.keys.pop(),
-        // A read of the latest revision fails only for an empty key.
-        _ => None,
-    };
+    let stored = store.latest(&key);
     let before = stored.as_ref().map(|stored| String::from_utf8_lossy(&stored.value).into_owned());
     let Some(next) = operation.next.filter(|_| operation.expected == before) else { return (before, None) };
     let write = Op::Put(Put { key: key.clone().into_bytes(), value: next.clone().into_bytes(), ..Put::default() });
