@@ -216,7 +216,7 @@ async fn set_draining(api: &Shared, identity: Identity, name: String, on: bool) 
     }
     check_forwarding(&identity, &name, &row, "only the machine itself can start or end its drain")?;
     let action = if on { "drain" } else { "undrain" };
-    send_bare(&api, peer, &row.name, Method::POST, format!("/v1/machines/{}/{action}", peer.hex())).await
+    send_bare(api, peer, &row.name, Method::POST, format!("/v1/machines/{}/{action}", peer.hex())).await
 }
 
 /// Checks that a request may be forwarded to the machine that the caller calls `name`.

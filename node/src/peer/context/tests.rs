@@ -67,5 +67,6 @@ async fn a_lasting_worker_outlives_the_listeners_and_ends_with_the_brain_without
     assert!(inputs.try_recv().is_ok());
     drop(inputs);
     sleep(SETTLE).await;
-    assert_eq!((status(Name::Host).running, status(Name::Host).errors), (0, 0));
+    assert_eq!(status(Name::Host).running, 0);
+    assert!(status(Name::Host).last_error.is_none());
 }
