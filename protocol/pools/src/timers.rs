@@ -67,6 +67,6 @@ mod tests {
             delays.push(backoff.until_ms - now_ms);
             now_ms = backoff.until_ms;
         }
-        assert_eq!((delays[0], delays[1], delays[39]), (FIRST_DELAY_MS, 2 * FIRST_DELAY_MS, DELAY_MS_MAX));
+        assert_eq!((delays[0], delays[1], delays[39]), (5_000, 10_000, 600_000));
     }
 }
