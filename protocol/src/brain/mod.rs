@@ -84,6 +84,7 @@ use self::cluster::Cluster;
 use self::confined::Confined;
 use self::context::Context;
 use self::copies::Copies;
+pub(crate) use self::env::Duty;
 use self::env::Env;
 use self::frameworks::Frameworks;
 use self::gossip::Gossip;
@@ -448,6 +449,7 @@ impl Brain {
         }
         let deadlines = [
             self.env.cx.writer().deadline(),
+            self.env.cx.writer().doubt_deadline(),
             Some(self.env.peers.members().next_deadline()),
             Some(self.gossip.deadline()),
             self.cluster.places.deadline(),
@@ -519,6 +521,7 @@ impl Brain {
             self.confined.write_runs(&mut self.env);
         }
         self.env.cx.flush(self.env.peers.members().live_count());
+        self.env.first_contact_tick();
         self.env.cx.emit_all(self.env.dirty.take_notification());
     }
 }

@@ -6,6 +6,7 @@ use super::View;
 use super::certificates::{CertificateSource, Host};
 use crate::base::ids::{PeerId, rendezvous};
 use crate::base::order::OrderBy;
+use crate::brain::Duty;
 use crate::model::certificate::{
     AUTHORITY_PREFIX, ChallengeAnswer, ChallengeTypes, HOST_PREFIX, Order, Orders, is_private,
 };
@@ -68,7 +69,8 @@ impl<'a> View<'a> {
 
     /// The live machine that creates the authority and removes obsolete certificates.
     pub fn certificate_keeper(&self) -> PeerId {
-        self.brain.members().live().max_by_key(|peer| rendezvous(0, peer.ring())).unwrap_or(self.brain.me())
+        let eligible = self.brain.env.eligible_for(Duty::Certificates);
+        eligible.max_by_key(|peer| rendezvous(0, peer.ring())).unwrap_or(self.brain.me())
     }
 
     /// The certificates that the daemon must read or issue.
@@ -161,7 +163,8 @@ impl<'a> View<'a> {
             }
         }
         let needs_authority = hosts.values().any(|host| host.source == CertificateSource::Authority);
-        if (needs_authority || has_secrets || self.authority().is_some()) && self.certificate_keeper() == me {
+        let needs_keeper = needs_authority || has_secrets || self.authority().is_some();
+        if needs_keeper && self.brain.env.acts_as(Some(self.certificate_keeper()), self.now.ms) {
             work.creates_authority = needs_authority && self.authority().is_none();
             work.obsolete = self.obsolete_certificates(&hosts);
         }
@@ -171,7 +174,7 @@ impl<'a> View<'a> {
     fn add_orders(&self, work: &mut CertificateWork, planner: &Planner<'a>, hosts: &BTreeMap<String, Host<'a>>) {
         for (host, next) in self.order_plan(planner, hosts) {
             match next {
-                Next::Order { by, challenge, is_renewal } if by == self.brain.me() => {
+                Next::Order { by, challenge, is_renewal } if self.brain.env.acts_as(Some(by), self.now.ms) => {
                     let (app, policy) = (hosts[host].app, planner.policy.clone());
                     let (host, namespace, app) = (host.into(), app.namespace.clone(), app.name.clone());
                     work.orders.push(build!(Order { host, challenge, policy, namespace, app, is_renewal }));

@@ -6,6 +6,7 @@ use super::{Reach, Retention, View};
 use crate::api::{ClusterBackupRow, ClusterBackupStatus};
 use crate::base::ids::PeerId;
 use crate::base::time::rfc3339;
+use crate::brain::Duty;
 use crate::effect::RequestError;
 use crate::model::cluster_backup::{ClusterBackupPolicy, FEATURE};
 use crate::model::container::unallowed;
@@ -46,9 +47,9 @@ impl View<'_> {
     /// The live machines that may write to a target. A directory needs the same permission as a bind mount.
     fn backup_machines(&self, to: &str) -> Vec<PeerId> {
         let asks = Vec::from_iter(to.starts_with('/').then(|| format!("bind={to}/_cluster")));
-        let machines = self.brain.index().machines.iter();
-        let able = machines.filter(|(peer, one)| self.is_up_now(peer) && unallowed(&asks, &one.allows).is_none());
-        able.map(|(peer, _)| *peer).collect()
+        let machines = &self.brain.index().machines;
+        let allows = |peer: &PeerId| machines.get(peer).is_some_and(|one| unallowed(&asks, &one.allows).is_none());
+        self.brain.env.eligible_for(Duty::Backup).filter(allows).collect()
     }
 
     /// The machine that sets up the backups to a target, which is this one if possible.
@@ -67,7 +68,7 @@ impl View<'_> {
     pub fn backup_turn(&self) -> Option<BackupTurn> {
         let history = self.backup_history()?;
         let runner = history.runner(self.backup_machines(&history.policy.to).into_iter());
-        if runner != Some(self.brain.me()) || history.running_on(|peer| self.is_up_now(peer)).is_some() {
+        if !self.brain.env.acts_as(runner, self.now.ms) || history.running_on(|peer| self.is_up_now(peer)).is_some() {
             return None;
         }
         Some(BackupTurn {

@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use super::{Reach, View};
 use crate::api::{FloatingAddressRow, FloatingAddresses, listed};
 use crate::base::ids::{PeerId, rendezvous};
+use crate::brain::Duty;
 use crate::membership::State;
 use crate::model::floating::Report;
 use crate::steward::floating::{FAILURES_MAX, Rival, Survey};
@@ -45,8 +46,8 @@ impl View<'_> {
             (report.failures >= FAILURES_MAX, !self.is_fit(peer, report), report.failures, weight)
         };
         let next = self.floating_candidates(address).filter(|(peer, _)| Some(*peer) != holder).min_by_key(rank);
-        let is_informed = !self.awaits_first_contact() && !self.brain.env.doubts_identity();
-        let is_next = is_informed && next.is_some_and(|(peer, _)| peer == me);
+        let env = &self.brain.env;
+        let is_next = env.acts_as(next.map(|(peer, _)| peer), self.now.ms) && !env.doubts_identity();
         Survey {
             now_ms: self.now.ms,
             is_listed: all.is_listed(address) && !self.has_departed(&me),
@@ -140,7 +141,12 @@ impl View<'_> {
         self.floating_reports(address).filter(|(peer, report)| {
             let machine = self.brain.index().machines.get(peer);
             let is_running = machine.is_some_and(|one| one.restarting_until.is_none() && !one.switched_off);
-            is_running && report.obstacle.is_none() && self.brain.members().state(peer) == State::Alive
+            // An address moves sooner than a suspicion is decided.
+            let is_suspect = self.brain.members().state(peer) == State::Suspect;
+            self.brain.env.is_eligible_for(Duty::Floating, peer)
+                && is_running
+                && !is_suspect
+                && report.obstacle.is_none()
         })
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{PeerId, rendezvous};
 use crate::base::order::OrderBy;
-use crate::brain::requests;
+use crate::brain::{Duty, requests};
 use crate::membership::State;
 use crate::model::AppSpec;
 use crate::view::View;
@@ -54,14 +54,21 @@ impl View<'_> {
     }
 
     /// The first `count` live peers for a key, by rendezvous hashing. Peers with the same membership view get the same
-    /// result.
+    /// result, except that a peer leaves itself out until its first contact.
     pub fn nearest(&self, ring: u64, count: usize) -> Vec<PeerId> {
-        ranked(self.brain.members().live(), ring, count)
+        self.nearest_among(ring, count, |_| true)
     }
 
     /// Like [`View::nearest`], among the peers of this machine's site.
     pub fn nearest_in_site(&self, ring: u64, count: usize) -> Vec<PeerId> {
-        ranked(self.brain.members().live().filter(|peer| !self.is_far(peer)), ring, count)
+        self.nearest_among(ring, count, |peer| !self.is_far(peer))
+    }
+
+    fn nearest_among(&self, ring: u64, count: usize, is_wanted: impl Fn(&PeerId) -> bool) -> Vec<PeerId> {
+        let env = &self.brain.env;
+        let mut chosen = ranked(env.eligible_for(Duty::Pulls).filter(is_wanted), ring, count);
+        chosen.retain(|peer| *peer != self.brain.me() || env.acts_as(Some(*peer), self.now.ms));
+        chosen
     }
 
     /// Chooses `count` machines for copies in addition to those on `holders`. The copies span two sites, so that they

@@ -4,6 +4,7 @@ use super::{Reach, View, is_apart};
 use crate::api::{PoolMachineRow, PoolRow, Pools};
 use crate::base::ids::PeerId;
 use crate::base::order::OrderBy;
+use crate::brain::Duty;
 use crate::model::machine_pool::{Pool, PoolReport};
 use crate::model::namespace::unqualify;
 use crate::model::{Claim, ClaimState, Executor, Machine, Mode, OnLost, ServiceSpec};
@@ -43,8 +44,8 @@ impl<'a> View<'a> {
             let invitation = index.admissions.get(peer).and_then(|(_, admission)| admission.invitation);
             invitation.is_some_and(|id| tests.iter().any(|machine_of| machine_of(&id).is_some()))
         };
-        let up = index.machines.iter().filter(|(peer, _)| self.is_up_now(peer) && !self.has_departed(peer));
-        let best = up.min_by_key(|(peer, machine)| {
+        let eligible = index.machines.iter().filter(|(peer, _)| self.brain.env.is_eligible_for(Duty::Pools, peer));
+        let best = eligible.min_by_key(|(peer, machine)| {
             (is_pooled(peer), machine.draining, matches!(machine.executor, Executor::None(_)), **peer)
         });
         best.map(|(peer, _)| *peer)
@@ -52,7 +53,7 @@ impl<'a> View<'a> {
 
     /// The names of the pools that this peer should control now.
     pub fn controlled_pools(&self) -> Vec<String> {
-        let is_mine = self.pool_controller() == Some(self.brain.me());
+        let is_mine = self.brain.env.acts_as(self.pool_controller(), self.now.ms);
         self.brain.index().pools.iter().filter(|_| is_mine).map(|pool| pool.spec.name.clone()).collect()
     }
 

@@ -5,9 +5,9 @@
 use super::View;
 use crate::base::codec::decode;
 use crate::base::ids::{PeerId, rendezvous};
+use crate::brain::Duty;
 use crate::ledger::index::settings::Owners;
 use crate::model::setting::{Entry, Report, Setting, Topic, key, scope_and_name};
-use crate::wire::PROTOCOL_POOL;
 
 impl View<'_> {
     /// The settings of a topic in all scopes.
@@ -52,14 +52,12 @@ impl View<'_> {
     /// The peer that does the work named `key`. It changes when that peer is down, and each side of a partition has one.
     pub fn worker_for(&self, key: &str) -> Option<PeerId> {
         let hash = u64::from_le_bytes(*blake3::hash(key.as_bytes()).as_bytes().first_chunk()?);
-        let members = self.brain.index().machines.keys().copied().filter(|peer| !self.has_departed(peer));
-        let able = members.filter(|peer| self.is_up_now(peer) && self.brain.state().supports(peer, PROTOCOL_POOL));
-        able.max_by_key(|peer| (rendezvous(hash, peer.ring()), *peer))
+        self.brain.env.eligible_for(Duty::Keyed).max_by_key(|peer| (rendezvous(hash, peer.ring()), *peer))
     }
 
     /// Whether this peer does the work named `key`. A peer that has just started first waits for the others' records.
     pub fn is_worker_for(&self, key: &str) -> bool {
-        self.worker_for(key) == Some(self.brain.me()) && !self.awaits_first_contact()
+        self.brain.env.acts_as(self.worker_for(key), self.now.ms)
     }
 }
 

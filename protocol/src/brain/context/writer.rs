@@ -136,6 +136,11 @@ impl Writer {
         now_ms < self.doubt_until_ms
     }
 
+    /// The time that [`Writer::doubt`] has set, until [`Writer::trust`] is called.
+    pub fn doubt_deadline(&self) -> Option<u64> {
+        (self.doubt_until_ms > 0).then_some(self.doubt_until_ms)
+    }
+
     /// Stops or resumes flushes.
     pub fn pause(&mut self, paused: bool) {
         self.paused = paused;

@@ -8,6 +8,7 @@
 //! - `peers`, `clocks`: which machines are alive, and how their clocks compare.
 //! - `round_trips`: how long to wait for each machine.
 //! - `assignment`: which peer stewards each app.
+//! - `duties`: which peers may perform a duty.
 //! - `confinement`: which single runs and claims stay out of the ledger.
 //! - `own_claims`: stores this machine's confined claims.
 //! - `shares`: each namespace's allocation and share of the cluster.
@@ -18,6 +19,7 @@ mod assignment;
 mod changes;
 mod clocks;
 mod confinement;
+mod duties;
 mod event_log;
 mod own_claims;
 mod peers;
@@ -43,6 +45,7 @@ pub(super) use assignment::{CLOCK_TOLERANCE_MS, MATURITY_MS_MAX, maturity_ms};
 pub(super) use changes::{Change, Signal};
 pub(super) use clocks::CLOCKS_AGREE_MS;
 pub(super) use confinement::{PUBLISH_MS, is_plain_job};
+pub(crate) use duties::Duty;
 pub(super) use peers::Peers;
 
 /// What every component works with.
@@ -114,11 +117,6 @@ impl Env {
     /// A copy of this machine's record, for the caller to modify and write back.
     pub(super) fn own_machine(&self) -> Option<Machine> {
         self.state.index().machines.get(&self.cx.me()).map(|machine| Machine::clone(machine))
-    }
-
-    /// Whether this peer has just restarted, and still waits for the first contact with another one.
-    pub(crate) fn awaits_first_contact(&self, now_ms: u64) -> bool {
-        self.cx.writer().is_in_doubt(now_ms)
     }
 
     /// Whether any other member could hold records of this peer.

@@ -257,7 +257,7 @@ pub(in crate::brain) fn check_mark(env: &mut Env, from: PeerId, yours: Mark) {
     if yours.seq > env.cx.writer().last() || env.cx.writer().wrote_otherwise(yours) {
         env.cx.send(from, Message::Pull { after: vec![(env.cx.me(), yours.seq - 1)], on: false });
     } else if yours.seq > 0 {
-        env.cx.resume_writes();
+        env.end_first_contact_wait();
         env.signal(Signal::Witnessed(from));
     }
 }

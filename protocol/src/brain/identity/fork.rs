@@ -196,7 +196,7 @@ impl Identity {
     fn continue_after(&self, env: &mut Env, agent: &mut Agent, gossip: &Gossip, highest: u64) {
         let me = env.cx.me();
         env.cx.skip_past(highest);
-        env.cx.resume_writes();
+        env.end_first_contact_wait();
         self.write_hardware(env);
         env.own_machine().into_iter().for_each(|machine| agent.write_machine(env, machine));
         let claims = agent.bidder().claims.values().map(|mine| &mine.claim);

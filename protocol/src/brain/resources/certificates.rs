@@ -3,7 +3,7 @@
 use crate::base::codec::encode;
 use crate::base::time::rfc3339;
 use crate::brain::context::Urgency;
-use crate::brain::env::Env;
+use crate::brain::env::{Duty, Env};
 use crate::effect::{Effect, Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::membership::State;
@@ -31,7 +31,7 @@ pub(crate) fn planner(env: &Env, now_ms: u64, at: u64) -> Option<Planner<'_>> {
         policy,
         all,
         now: at,
-        live: members.live().map(candidate).collect(),
+        live: env.eligible_for(Duty::Certificates).map(candidate).collect(),
         is_minority: 2 * reached <= members.known_count(),
         is_newly_cut_off: 2 * reached <= members.expected_count(now_ms, CUT_OFF_MS),
     })
