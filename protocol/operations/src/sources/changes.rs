@@ -51,6 +51,11 @@ impl Changes {
         self.0.iter().filter(|revision| is_own(revision)).count() as u32
     }
 
+    /// The number of rollbacks of single services.
+    pub fn rollback_count(&self) -> usize {
+        self.0.iter().filter(|revision| revision.kind == ChangeKind::ServiceRollback).count()
+    }
+
     /// The changes that follow a revision, without restarts. There are none if this peer lacks the revision.
     pub fn after<'a>(&'a self, revision: &'a str) -> impl Iterator<Item = &'a TypedRevision> {
         let later = self.0.iter().skip_while(move |one| one.row.revision != revision).skip(1);

@@ -80,6 +80,8 @@ pub struct Follower {
     edition: Edition,
     /// The number of the source's changes in the history at the last poll.
     polled_changes: u32,
+    /// The number of the services' rollbacks in the history at the last deploy, or else at the first step.
+    known_rollbacks: usize,
     /// When the last poll began, and when the next is due, in monotonic ms.
     polled_ms: u64,
     due_ms: u64,
@@ -128,6 +130,7 @@ impl Follower {
             expected: None,
             edition: Edition::default(),
             polled_changes: 0,
+            known_rollbacks: 0,
             polled_ms: 0,
             due_ms: 0,
             failed_polls: 0,
@@ -159,12 +162,18 @@ impl Follower {
         }
         let view = view.in_namespace(&namespace);
         let scene = Scene { view, app: &name, spec: source.value.spec, changes: Changes::of(view, &name), now_ms };
+        if self.expected.is_none() {
+            self.known_rollbacks = scene.changes.rollback_count();
+        }
         let mut status = before.clone();
         match outcome.or_else(|| unreported(&scene, &status)) {
             Some(Outcome::Polled(result)) => self.polled(&scene, &mut status, result),
             Some(Outcome::Deployed(result)) => self.deployed(&scene, &mut status, result),
             Some(Outcome::Restored(result)) => restored(&scene, &mut status, result),
             None if self.has_files || scene.is_ahead_of(&status) => {}
+            None if self.may_be_undone(&scene, &status) => {
+                status.head.iter_mut().for_each(|head| head.stage = Stage::Pending);
+            }
             None => self.watch(&scene, &mut status),
         }
         let action = if status != before || takes_over {
@@ -179,6 +188,7 @@ impl Follower {
 
     fn next(&mut self, scene: Scene<'_>, status: &Status) -> Action {
         if std::mem::take(&mut self.has_files) {
+            self.known_rollbacks = scene.changes.rollback_count();
             return Action::Deploy { author: author(status.head.as_ref().map(|head| &head.commit)) };
         }
         let (is_ahead, phase) = (scene.is_ahead_of(status), status.release.as_ref().map(|release| release.phase));
@@ -270,6 +280,25 @@ impl Follower {
         (head.stage, head.tries_left) = (Stage::Refused, tries_left);
         status.failed_commit = Some(head.commit.id.clone());
         status.failure = Some(line(&format!("cannot deploy commit {}: {reason}", head.commit.short()), TEXT_CHARS_MAX));
+    }
+
+    /// Whether a steward that had not seen the latest release may have rolled a service back. Such a change can win the
+    /// merge wherever the history lists it, so the commit must be deployed again.
+    fn may_be_undone(&self, scene: &Scene<'_>, status: &Status) -> bool {
+        let Some((head, release)) = status.head.as_ref().zip(status.release.as_ref()) else { return false };
+        let later = || scene.changes.after(&release.revision);
+        if scene.changes.rollback_count() <= self.known_rollbacks
+            || head.stage == Stage::Refused
+            || later().any(is_manual)
+        {
+            return false;
+        }
+        match release.phase {
+            // A rollback that follows the release is the verdict on its rollout.
+            Phase::Rolling => later().all(|change| change.kind != ChangeKind::ServiceRollback),
+            Phase::Done => true,
+            Phase::Overridden | Phase::Restoring | Phase::Restored | Phase::Stuck => false,
+        }
     }
 
     /// Follows the rollout of the latest release. One that is stuck may still recover.
