@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rialto_protocol::base::codec::decode;
-use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::base::ids::{AppId, PeerId};
 use rialto_protocol::ledger::record::{Kind, Record};
 use rialto_protocol::ledger::store_op::Local;
 use rialto_protocol::model::Claim;
 use serde::Deserialize;
 
-use super::{BRAIN, Invariants};
+use super::{BRAIN, Invariants, settles};
+use crate::World;
 use crate::executor::VirtualExecutor;
 
 /// The prefix of the local keys under which a peer stores its confined runs.
@@ -27,6 +28,17 @@ pub struct StoredRun {
     pub holders: Vec<PeerId>,
     pub ended_at: Option<u64>,
     pub records: Vec<Arc<Record>>,
+}
+
+/// The entry of a run on a machine's disk.
+pub(crate) fn stored(world: &World, at: usize, app: &AppId) -> Option<StoredRun> {
+    decode(world.machines[at].disk.local.get(&format!("{KEY_PREFIX}{app}"))?).ok()
+}
+
+/// Whether a member holds an app as an unfinished confined run. The views of most peers then lack it.
+pub(super) fn is_held(world: &World, app: &AppId) -> bool {
+    let mut entries = settles::honest(world).filter_map(|at| stored(world, at, app));
+    entries.any(|run| run.stage == "confined" && run.ended_at.is_none())
 }
 
 /// The record IDs of the durable claims, by their machine and the key of their run.

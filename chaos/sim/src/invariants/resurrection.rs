@@ -7,7 +7,7 @@ use rialto_protocol::base::ids::{PeerId, TaskId};
 use rialto_protocol::model::Claim;
 
 use super::history::Run;
-use super::settles;
+use super::{confined, settles};
 use crate::World;
 
 /// The claims that have ended.
@@ -52,7 +52,7 @@ impl Gone {
     /// Collects the tasks. Call it only when all peers can know of the removals.
     pub fn look(world: &World) -> Option<Self> {
         let wanted = settles::wanted_apps(world)?;
-        let gone = |task: &TaskId| !wanted.contains(&task.app);
+        let gone = |task: &TaskId| !wanted.contains(&task.app) && !confined::is_held(world, &task.app);
         let runs = world.promises.history.all().filter(|(task, _)| gone(task));
         Some(Self(runs.map(|(task, runs): (&TaskId, &[Run])| (task.clone(), runs.len())).collect()))
     }
