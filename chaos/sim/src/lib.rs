@@ -25,6 +25,7 @@
 //! | Machine pools: their provider, their phase and their benchmark | [`pools`] |
 //! | The common part of those phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
+//! | Notifications, sources, certificates, scheduled backups, image copies and confined runs | [`duties`] |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `queue`, `perform`, `newer_messages`, `joining`, `links`, `leases`, `transactions` |
 //! | Simulated parts | [`machine`], `copies`, [`disk`], [`disk_use`], [`usage`], [`executor`], [`preparation`], [`network`], `sites`, [`places`], [`signing`], [`rng`] |
@@ -43,6 +44,7 @@ pub mod disk;
 mod disk_faults;
 pub mod disk_use;
 pub mod disruptions;
+pub mod duties;
 pub mod executor;
 pub mod faults;
 pub mod floating;

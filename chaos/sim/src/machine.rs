@@ -89,6 +89,8 @@ pub struct Machine {
     pub labels: BTreeMap<String, String>,
     /// The task range in the default description.
     pub range: Option<Range>,
+    /// The executor in the default description.
+    pub(crate) described_executor: Executor,
     /// The overflow setting that the driver reports, if any.
     pub overflow: Option<OverflowSetting>,
     /// The description that the driver reports, if it differs from the default.
@@ -107,6 +109,8 @@ pub struct Machine {
     pub armed: Option<u64>,
     /// The number of consecutive wake-ups within one millisecond.
     pub spins: u32,
+    /// How often its brains have reported a change of more than apps.
+    pub(crate) cluster_changes: u64,
     seed: u64,
 }
 
@@ -144,6 +148,7 @@ impl Machine {
             capacity: Resources::of(4_000, 8 * gib),
             labels: BTreeMap::from([("rack".into(), format!("r{}", at % 3))]),
             range: RANGE.parse().ok(),
+            described_executor: Executor::Null,
             overflow: None,
             own: None,
             images: Vec::new(),
@@ -155,6 +160,7 @@ impl Machine {
             booted_us: 0,
             armed: None,
             spins: 0,
+            cluster_changes: 0,
             seed: rng.number(),
         }
     }
@@ -230,7 +236,7 @@ impl Machine {
             capacity: self.capacity.clone(),
             allows: Vec::new(),
             version: "0.1.0".into(),
-            executor: Executor::Null,
+            executor: self.described_executor.clone(),
             network: self.range,
         })
     }

@@ -108,7 +108,8 @@ impl World {
                         self.promises.reported(self.now_us / 1000, machine, from, what);
                     }
                 }
-                Effect::Changed { .. } | Effect::Note { .. } => {}
+                Effect::Changed { machines, .. } => self.machines[machine].cluster_changes += u64::from(machines),
+                Effect::Note { .. } => {}
                 Effect::Retire { reason } => {
                     self.check_retirement(machine, &reason);
                     if !self.promises.owners.is_forked(&self.machines[machine].id) {

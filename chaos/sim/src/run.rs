@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use rialto_protocol::base::ids::{PeerId, TaskId};
 use rialto_protocol::event::Request;
 
+use crate::duties::{Duties, DutyBug};
 use crate::faults::{Plan, Step};
 use crate::frameworks::Driver;
 use crate::injected_bug::InjectedBug;
@@ -83,6 +84,7 @@ pub(super) struct Run {
     pub(super) work: Workload,
     pub(super) tenants: Option<Tenants>,
     framework: Option<Driver>,
+    duties: Option<Duties>,
     plan: Plan,
     pub(super) rng: SimRng,
     probes: Vec<Probe>,
@@ -106,6 +108,10 @@ pub(super) struct Run {
 
 /// Runs one seed.
 pub fn run(settings: &Settings) -> Outcome {
+    run_seed(settings, None)
+}
+
+pub(crate) fn run_seed(settings: &Settings, duty_bug: Option<DutyBug>) -> Outcome {
     let Settings { seed, machines, scenario, trace, plant } = settings;
     let mut plan = match scenario {
         Some(scenario) => scenario.plan(*seed, *machines),
@@ -158,12 +164,16 @@ pub fn run(settings: &Settings) -> Outcome {
     let founders = *machines;
     let tenants = Tenants::draw(*seed).filter(|_| scenario.is_none() && plan.earlier.is_empty());
     let framework = Driver::draw(*seed).filter(|_| scenario.is_none() && plan.earlier.is_empty());
+    let may_have_duties = scenario.is_none() && plan.earlier.is_empty();
+    let duties = if may_have_duties { Duties::draw(*seed, &mut world, clocks_agree, duty_bug) } else { None };
+    work.is_confining = duties.as_ref().is_some_and(|duties| duties.confines);
     let mut run = Run {
         founders,
         world,
         work,
         tenants,
         framework,
+        duties,
         plan,
         rng,
         probes,
@@ -179,6 +189,7 @@ pub fn run(settings: &Settings) -> Outcome {
         known: None,
     };
     if run.found() {
+        run.set_up_duties();
         if scenario.is_none() {
             run.impair_executors(*seed);
         }
@@ -187,6 +198,7 @@ pub fn run(settings: &Settings) -> Outcome {
             run.mend();
             run.settle();
             run.check_restarts();
+            run.check_duties();
             run.check_limits();
         }
         if run.world.promises.is_kept() {
@@ -279,6 +291,18 @@ impl Run {
         false
     }
 
+    fn set_up_duties(&mut self) {
+        let Some(duties) = &mut self.duties else { return };
+        let is_founder_taken = self.plan.steps.iter().any(|(_, step)| matches!(step, Step::Turn { machine: 0 }));
+        duties.set_up(&mut self.world, usize::from(is_founder_taken));
+    }
+
+    fn check_duties(&mut self) {
+        if let Some(duties) = self.duties.take() {
+            duties.check(&mut self.world);
+        }
+    }
+
     /// Runs the fault plan and the workload.
     fn run_faults(&mut self) {
         let founded = self.world.now_ms();
@@ -294,6 +318,7 @@ impl Run {
             let next = next_step.min(next_work).min(next_look).min(end);
             self.world.run_until(next);
             self.framework.iter_mut().for_each(|driver| driver.poll(&mut self.world));
+            self.duties.iter_mut().for_each(|duties| duties.step(&mut self.world));
             self.work.hear(&mut self.world);
             while let Some((_, step)) = steps.next_if(|(at, _)| founded + at <= next) {
                 self.take(founded, step);
@@ -302,6 +327,7 @@ impl Run {
                 self.work.act(&mut self.world);
                 self.tenants.iter_mut().for_each(|tenants| tenants.act(&mut self.world));
                 self.framework.iter_mut().for_each(|driver| driver.act(&mut self.world));
+                self.duties.iter_mut().for_each(|duties| duties.disturb(&mut self.world));
                 next_work = next + self.work.pause_ms();
                 if next_work > founded + self.plan.work_ms {
                     next_work = u64::MAX;
@@ -395,6 +421,7 @@ impl Run {
         self.world.network.weather = NetworkConditions::FAIR;
         self.world.network.mend_all();
         self.world.resume_all();
+        self.duties.iter_mut().for_each(Duties::calm);
         for machine in &mut self.world.machines {
             machine.executor.failing = 0.0;
             machine.executor.steady = true;
@@ -441,6 +468,7 @@ impl Run {
             // A drain request is lost with the identity that received it.
             let stands = |(machine, id): &(usize, PeerId)| self.world.machines[*machine].id == *id;
             let drained = ordered.filter(stands).map(|(machine, _)| machine);
+            self.duties.iter_mut().for_each(|duties| duties.step(&mut self.world));
             self.work.hear(&mut self.world);
             self.check_no_comeback();
             if self.world.now_ms() >= self.faults_ended_ms + KNOWN_MS {
@@ -575,6 +603,7 @@ impl Run {
         self.probe(PROBE_MS);
         while !self.probes.is_empty() && self.world.promises.is_kept() {
             self.world.run_until(self.world.now_ms() + POLL_MS);
+            self.duties.iter_mut().for_each(|duties| duties.step(&mut self.world));
             self.work.hear(&mut self.world);
             self.look();
         }

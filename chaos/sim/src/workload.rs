@@ -80,6 +80,8 @@ pub struct Workload {
     strict: SimRng,
     /// A separate stream for health checks, or `None` in runs without them.
     checks: Option<SimRng>,
+    /// Whether the peers confine short work.
+    pub(crate) is_confining: bool,
 }
 
 impl Workload {
@@ -119,6 +121,7 @@ impl Workload {
             replicas: (keeps && varies).then(|| SimRng::new(seed, "replicas")),
             strict: SimRng::new(seed, "strict"),
             checks: Some(checks).filter(|_| checked),
+            is_confining: false,
         }
     }
 
@@ -214,6 +217,7 @@ impl Workload {
         let mut service = service(1, &["true"]);
         service.restart = Restart::No;
         self.placement_options.protect(&mut service);
+        self.keep_replicated(&mut service);
         let name = self.name("probe");
         self.create(world, name.clone(), vec![("probe", service)], Some(machine), 0);
         name
@@ -396,6 +400,7 @@ impl Workload {
             run.on_lost = OnLost::Retry(self.rng.below(2) as u32);
         }
         self.placement_options.protect(&mut run);
+        self.keep_replicated(&mut run);
         let Some(machine) = self.someone(world) else { return };
         let name = self.name("run");
         let spec = AppSpec { services: BTreeMap::from([("run".to_string(), run)]), single_run: true };
@@ -407,6 +412,14 @@ impl Workload {
             self.oracle.may_end(&name);
         }
         self.submit(world, &name, AppEdit::Deploy(spec), Some(machine));
+    }
+
+    /// Declares a port, which keeps a task from being confined. The oracle looks for its runs in the ledger, and a probe's
+    /// deadline has no time for the pause of a confined job.
+    fn keep_replicated(&self, service: &mut ServiceSpec) {
+        if self.is_confining {
+            service.ports = vec![PortSpec { container: 81, host: None, protocol: "tcp".into(), ..PortSpec::default() }];
+        }
     }
 
     fn create(

@@ -16,6 +16,8 @@
 //! The module `clones` checks [`ONE_IDENTITY`], `frameworks` checks [`FRAMEWORKS`], and `stop_order` checks
 //! [`STOP_ORDER`]. `copies` checks [`PRIMARY_ONLY`] and [`COPIES_KEPT`]. `floating` checks [`ONE_HOLDER`].
 //! `pools` checks [`POOL_MAX`], [`POOL_LEAKS`], [`POOL_OWN`] and [`POOL_VOLUMES`].
+//! `duties` checks [`NOTIFICATIONS`], [`SOURCES`], [`CERTIFICATES`], [`SCHEDULED_BACKUPS`], [`IMAGE_COPIES`] and
+//! [`CONFINED_RUNS`].
 //! [`history`] records the container runs on which several checks rely. [`confined`] finds the claims outside the ledger.
 
 pub mod acknowledged;
@@ -169,6 +171,18 @@ pub const HARD_LIMIT: &str = "hard-limit";
 pub const DISRUPTIONS: &str = "disruption-budget";
 /// A framework's task is neither lost nor left behind, and starts once unless there is a partition.
 pub const FRAMEWORKS: &str = "framework-tasks";
+/// The receiver hears of every machine that is down and of its return, and of each event once if there is no fault.
+pub const NOTIFICATIONS: &str = "incidents-told";
+/// A source's app ends at the latest commit unless that fails, and no worker deploys an older commit over a newer one.
+pub const SOURCES: &str = "sources-followed";
+/// Every host gets a valid certificate, with one order if there is no fault. One authority remains.
+pub const CERTIFICATES: &str = "hosts-certified";
+/// Backups follow their schedule and serve every request, with one backup if there is no fault.
+pub const SCHEDULED_BACKUPS: &str = "backups-taken";
+/// An imported image gets all its copies, and no more if there is no fault.
+pub const IMAGE_COPIES: &str = "images-copied";
+/// An acknowledged confined run ends, and a lookup finds its true outcome.
+pub const CONFINED_RUNS: &str = "runs-found";
 /// P7: any surviving subset of machines keeps working.
 pub const SURVIVORS: &str = "survivors";
 /// The brain does not panic, spin or respond twice to a request.

@@ -2,16 +2,12 @@
 
 use rialto_protocol::base::ids::{ChangeId, PeerId};
 use rialto_protocol::event::{Description, Request};
-use rialto_protocol::model::images::IMPORT_MARK;
 use rialto_protocol::model::sidecar::PreStartStep;
 use rialto_protocol::model::{AppSpec, Executor, PullPolicy, RolloutCommand, ServiceSpec};
 use rialto_protocol::view::{ImageBuild, RevisionImages};
+use rialto_sim::duties::images::{digest, record_of};
 use rialto_sim::foresee::{WhatIf, foresee};
 use rialto_sim::test_cluster::{TestCluster, service};
-
-fn digest(build: u8) -> String {
-    format!("sha256:{}", format!("{build:02x}").repeat(32))
-}
 
 fn accepts(cluster: &mut TestCluster, at: usize, request: Request) -> bool {
     let is_accepted = cluster.world.call(at, request).expect("a reply").is_ok();
@@ -20,8 +16,7 @@ fn accepts(cluster: &mut TestCluster, at: usize, request: Request) -> bool {
 }
 
 fn record(cluster: &mut TestCluster, at: usize, name: &str, build: u8, present: bool, brought: bool) {
-    let (name, digest, layers) = (name.into(), digest(build), vec![IMPORT_MARK]);
-    assert!(accepts(cluster, at, Request::Image { name, digest, bytes: 10, layers, present, brought }));
+    assert!(accepts(cluster, at, record_of(name, build, present, brought)));
 }
 
 /// Imports a build at the first machine, which keeps the one before it.

@@ -12,6 +12,7 @@ mod disks;
 mod dispatch;
 mod disruption_budgets;
 mod drains;
+mod duties;
 mod failover;
 mod fair_share;
 mod finished;

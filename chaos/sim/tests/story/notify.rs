@@ -4,10 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_operations::forecast::{self, Answer, ForecastSetting, Job, Mode};
 use rialto_operations::notify::NotifyState::{Firing, Resolved};
-use rialto_operations::notify::{
-    Delivery, DiskLevel, Facts, Notifier, NotifyEvent, NotifyKind, NotifyMessage, NotifyState, Target,
-    orphaned_secrets, rows,
-};
+use rialto_operations::notify::{DiskLevel, NotifyEvent, NotifyKind, NotifyState, Target, orphaned_secrets, rows};
 use rialto_operations::sources::{Source, Status};
 use rialto_protocol::Now;
 use rialto_protocol::api::TokenBody;
@@ -19,18 +16,13 @@ use rialto_protocol::model::secret::Secret;
 use rialto_protocol::model::setting::{CLUSTER, SettingChange};
 use rialto_protocol::model::token::Authority;
 use rialto_protocol::model::{FailureAction, Pace, Restart, RolloutPolicy, ServiceSpec};
+use rialto_sim::duties::notifications::{Notifications, add_target};
 use rialto_sim::test_cluster::{TestCluster, service};
 
 /// A cluster whose peers each run a notifier, and the receiver of all targets.
 struct Story {
     cluster: TestCluster,
-    notifiers: BTreeMap<usize, Notifier>,
-    facts: Vec<Facts>,
-    /// The messages that have arrived, and whose senders learn that in their next step.
-    unconfirmed: BTreeMap<usize, Vec<Delivery>>,
-    /// The machines that cannot reach the receiver.
-    offline: BTreeSet<usize>,
-    received: Vec<NotifyMessage>,
+    driver: Notifications,
 }
 
 impl Story {
@@ -39,14 +31,9 @@ impl Story {
         let mut cluster = TestCluster::new(seed, machines);
         namespaces.iter().for_each(|namespace| cluster.set_quota(namespace, Quota::default()));
         for scope in namespaces.iter().copied().chain([CLUSTER]) {
-            let target = Target::new(&cluster.view(0), scope, seed, NotifyKind::Webhook, "receiver".into());
-            let change = SettingChange::add("ada", scope, if scope == CLUSTER { "all" } else { scope }, &target);
-            cluster.world.submit(0, 0, ClientRequest::Setting(change));
+            add_target(&mut cluster.world, 0, scope, if scope == CLUSTER { "all" } else { scope }, seed);
         }
-        let mut healthy = Facts::default();
-        healthy.has_quorum = true;
-        let (notifiers, unconfirmed, offline, received) = Default::default();
-        let mut story = Self { cluster, notifiers, facts: vec![healthy; machines], unconfirmed, offline, received };
+        let mut story = Self { driver: Notifications::new(&cluster.world, None), cluster };
         story.run(24);
         story
     }
@@ -54,33 +41,12 @@ impl Story {
     fn run(&mut self, seconds: u64) {
         for _ in 0..seconds / 2 {
             self.cluster.run(2_000);
-            (0..self.facts.len()).for_each(|at| self.step(at));
+            self.driver.drive(&mut self.cluster.world);
         }
-    }
-
-    fn step(&mut self, at: usize) {
-        let machine = &self.cluster.world.machines[at];
-        if machine.brain.is_none() || machine.paused {
-            return;
-        }
-        let notifier = self.notifiers.entry(at).or_insert_with(|| Notifier::new(machine.id));
-        self.unconfirmed.remove(&at).iter().flatten().for_each(|delivery| notifier.finish(delivery, Ok(())));
-        let step = notifier.step(&self.cluster.view(at), self.cluster.world.now_ms(), self.facts[at]);
-        for delivery in step.deliveries {
-            if self.offline.contains(&at) {
-                notifier.finish(&delivery, Err("no route".into()));
-            } else {
-                self.received.push(delivery.message.clone());
-                self.unconfirmed.entry(at).or_default().push(delivery);
-            }
-        }
-        step.reports.into_iter().for_each(|report| self.cluster.world.submit(at, 0, ClientRequest::Setting(report)));
     }
 
     fn crash(&mut self, at: usize) {
         self.cluster.world.crash(at, true);
-        self.notifiers.remove(&at);
-        self.unconfirmed.remove(&at);
     }
 
     fn name(&self, at: usize) -> String {
@@ -94,18 +60,23 @@ impl Story {
     /// The sender of the cluster's target.
     fn sender(&self) -> usize {
         let sender = rows(&self.cluster.view(self.live()), |scope| scope == CLUSTER).targets[0].sender.clone();
-        (0..self.facts.len()).find(|at| Some(self.name(*at)) == sender).unwrap()
+        (0..self.driver.facts.len()).find(|at| Some(self.name(*at)) == sender).unwrap()
     }
 
     fn events(&self, target: &str) -> Vec<&NotifyEvent> {
-        self.received.iter().filter(|message| message.target == target).flat_map(|message| &message.events).collect()
+        self.driver
+            .received
+            .iter()
+            .filter(|message| message.target == target)
+            .flat_map(|message| &message.events)
+            .collect()
     }
 
     /// Takes the events of a target, as `STATE KIND SUBJECT`.
     fn take(&mut self, target: &str) -> Vec<String> {
         let line = |event: &NotifyEvent| format!("{:?} {} {}", event.state, event.kind, event.subject);
         let mut lines: Vec<String> = self.events(target).into_iter().map(line).collect();
-        self.received.retain(|message| message.target != target);
+        self.driver.received.retain(|message| message.target != target);
         lines.sort();
         lines
     }
@@ -131,7 +102,7 @@ fn the_death_of_the_sender_is_one_message_within_thirty_seconds() {
     let at = story.live();
     story.cluster.world.call(at, Request::Depart { peer, force: true, last: None }).unwrap().unwrap();
     story.run(40);
-    assert!(story.received.is_empty(), "{:?}", story.received);
+    assert!(story.driver.received.is_empty(), "{:?}", story.driver.received);
 
     story.cluster.world.start(first);
     story.run(60);
@@ -143,7 +114,7 @@ fn a_sender_that_dies_before_it_reports_a_delivery_causes_a_repetition_with_the_
     let mut story = Story::new(2, 5, &[]);
     let sender = story.sender();
     story.crash((sender + 1) % 5);
-    while story.received.is_empty() {
+    while story.driver.received.is_empty() {
         story.run(2);
         assert!(story.cluster.world.now_ms() < 300_000);
     }
@@ -157,8 +128,8 @@ fn a_sender_that_dies_before_it_reports_a_delivery_causes_a_repetition_with_the_
 fn another_machine_sends_if_the_sender_cannot_reach_the_target() {
     let mut story = Story::new(3, 3, &[]);
     let sender = story.sender();
-    story.offline.insert(sender);
-    story.facts[sender].disk = DiskLevel::Filling;
+    story.driver.offline.insert(sender);
+    story.driver.facts[sender].disk = DiskLevel::Filling;
     story.run(300);
     assert_eq!(story.take("all"), [format!("Firing disk_filling {}", story.name(sender))]);
 }
@@ -166,10 +137,10 @@ fn another_machine_sends_if_the_sender_cannot_reach_the_target() {
 #[test]
 fn the_last_machine_reports_the_quorum_although_it_never_voted() {
     let mut story = Story::new(4, 3, &[]);
-    story.facts[2].has_quorum = false;
+    story.driver.facts[2].has_quorum = false;
     (0..2).for_each(|at| story.crash(at));
     story.run(40);
-    assert_eq!(story.received.len(), 1);
+    assert_eq!(story.driver.received.len(), 1);
     assert_eq!(story.take("all").last().unwrap(), "Firing quorum_lost locks");
 
     // When all machines boot, the first waits for the others.
@@ -213,7 +184,7 @@ fn every_incident_ends_and_none_is_lost_under_crashes_pauses_and_partitions() {
         for states in incidents.values() {
             let count = |state| states.iter().filter(|one| **one == state).count();
             let is_brief = count(Firing) <= 2 && count(Resolved) <= 2;
-            assert!(states.last() == Some(&Resolved) && is_brief, "seed {seed}: {:#?}", story.received);
+            assert!(states.last() == Some(&Resolved) && is_brief, "seed {seed}: {:#?}", story.driver.received);
         }
     }
 }
@@ -230,7 +201,7 @@ fn a_namespace_hears_of_its_own_tasks_jobs_and_machines() {
     story.cluster.deploy_in("team", "shop", vec![("web", version("bad", Restart::Always)), ("job", job("false"))]);
     story.run(40);
     let expected = ["Firing job_failed shop.job", "Firing task_failing shop.web"];
-    assert_eq!(story.received.len(), 2, "{:?}", story.received);
+    assert_eq!(story.driver.received.len(), 2, "{:?}", story.driver.received);
     assert_eq!([story.take("team"), story.take("all")], [expected; 2]);
 
     story.cluster.deploy_in("team", "shop", vec![("web", version("1", Restart::Always)), ("job", job("true"))]);
@@ -267,7 +238,7 @@ fn the_certificate_of_a_machines_api_is_an_incident_from_its_last_quarter_until_
     let mut story = Story::new(9, 3, &["team"]);
     let (now, subject) = (story.cluster.view(0).cluster_time(), format!("the API of {}", story.name(1)));
     let mut present = |start: u64, end: u64| {
-        story.facts[1].certificate = Some((start, end));
+        story.driver.facts[1].certificate = Some((start, end));
         story.run(40);
         assert_eq!(story.take("team"), [""; 0]);
         story.take("all")

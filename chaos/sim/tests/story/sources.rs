@@ -1,159 +1,43 @@
 //! Tests that followers keep an app at the last good commit of a branch, through slow fetches, crashes and partitions.
 
-use rialto_operations::sources::{
-    Action, Commit, Duties, Follower, Outcome, Refusal, RowDraft, Source, SourceRow, SourceState, Status, failures,
-    worker_key,
-};
+use rialto_operations::sources::{SourceRow, SourceState, Status, failures, worker_key};
 use rialto_protocol::base::ids::ChangeId;
-use rialto_protocol::event::{ClientRequest, Request};
-use rialto_protocol::model::setting::SettingChange;
-use rialto_protocol::model::{AppSpec, FailureAction, Pace, Restart, ServiceSpec};
-use rialto_sim::test_cluster::{TestCluster, service};
+use rialto_protocol::event::Request;
+use rialto_protocol::model::RolloutCommand;
+use rialto_sim::SimRng;
+use rialto_sim::duties::sources::{APP, Content, Sources};
+use rialto_sim::test_cluster::TestCluster;
 
-const APP: &str = "shop";
 const NAMESPACE: &str = "default";
 const TICK_MS: u64 = 100;
 const MACHINES: usize = 3;
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Content {
-    Good,
-    Crashes,
-    /// It crashes, and has the steward roll it back.
-    Reverts,
-    /// It adds a job that fails.
-    FailsJob,
-    Invalid,
-    /// The cluster refuses it.
-    Refused,
-}
-
-/// A daemon's follower, and the action that it waits for.
-struct Driver {
-    follower: Follower,
-    busy_until: u64,
-    outcome: Option<Outcome>,
-    fetched: usize,
-}
-
 struct Story {
     cluster: TestCluster,
-    commits: Vec<Content>,
-    drivers: [Option<Driver>; MACHINES],
-    /// The commit of each attempt at a deploy.
-    attempts: Vec<usize>,
-    random: u64,
+    driver: Sources,
 }
 
 impl Story {
     fn new(seed: u64, first: Content) -> Self {
-        let cluster = TestCluster::new(seed, MACHINES);
-        let mut story =
-            Self { cluster, commits: vec![first], drivers: Default::default(), attempts: vec![], random: seed };
-        story.set_source(0);
-        story
+        let mut cluster = TestCluster::new(seed, MACHINES);
+        let driver = Sources::new(seed, NAMESPACE, first, None);
+        driver.set_source(&mut cluster.world, 0, 0);
+        Self { cluster, driver }
     }
 
-    fn set_source(&mut self, syncs: u64) {
-        let mut source = Source::default();
-        (source.spec.name, source.spec.interval_ms, source.syncs) = (APP.into(), 3_000, syncs);
-        self.cluster.world.submit(0, 0, ClientRequest::Setting(SettingChange::set("ada", NAMESPACE, APP, &source)));
-    }
-
-    fn draw(&mut self, below: u64) -> u64 {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.random >> 33) % below
-    }
-
-    fn change(&mut self) -> ChangeId {
-        ChangeId(std::array::from_fn(|_| self.draw(256) as u8))
-    }
-
-    fn spec(&self, commit: usize) -> AppSpec {
-        let content = self.commits[commit];
-        let suffix = if matches!(content, Content::Crashes | Content::Reverts) { "bad" } else { "" };
-        let mut web = ServiceSpec { command: vec!["version".into()], ..service(2, 100) };
-        web.environment.insert("VERSION".into(), format!("{commit}{suffix}"));
-        let reverting = Pace { failure_action: FailureAction::Rollback, ..Pace::default() };
-        web.rollout.update = (content == Content::Reverts).then_some(reverting);
-        let job = ServiceSpec { command: vec!["false".into()], restart: Restart::No, ..service(1, 100) };
-        let job = (content == Content::FailsJob).then(|| ("migrate".to_string(), job));
-        AppSpec { services: [("web".to_string(), web)].into_iter().chain(job).collect(), single_run: false }
-    }
-
-    /// The commit of the app's document at a machine.
     fn deployed(&self, at: usize) -> Option<usize> {
-        self.cluster.view(at).app_spec(APP)?.services["web"].environment["VERSION"].trim_end_matches("bad").parse().ok()
-    }
-
-    fn report(&mut self, at: usize, status: Option<&Status>) {
-        self.cluster.world.submit(at, 0, ClientRequest::Setting(SettingChange::report(NAMESPACE, APP, status)));
-    }
-
-    /// Does what the daemon of a machine does.
-    fn drive(&mut self, at: usize) {
-        let (me, now) = (self.cluster.world.machines[at].id, self.cluster.world.now_ms());
-        if !self.cluster.world.machines[at].is_up() {
-            self.drivers[at] = None;
-            return;
-        }
-        let duties = Duties::of(self.cluster.view(at), me);
-        if !duties.stale.is_empty() {
-            self.report(at, None);
-        }
-        let new = || Driver { follower: Follower::new(me, NAMESPACE, APP), busy_until: 0, outcome: None, fetched: 0 };
-        let Some(mut driver) = self.drivers[at].take().or_else(|| (!duties.followed.is_empty()).then(new)) else {
-            return;
-        };
-        if driver.busy_until <= now {
-            match driver.follower.step(self.cluster.view(at), now, driver.outcome.take()) {
-                Action::Poll { known, .. } => {
-                    (driver.fetched, driver.busy_until) = (self.commits.len() - 1, now + self.draw(2_000));
-                    let head = Commit::new(format!("{:012}", driver.fetched), "");
-                    driver.outcome =
-                        Some(Outcome::Polled(Ok(Some(head).filter(|head| Some(&head.id) != known.as_ref()))));
-                }
-                Action::Deploy { author } => {
-                    driver.outcome = Some(Outcome::Deployed(self.deploy(at, driver.fetched, author)));
-                    driver.busy_until = now + 200 + self.draw(1_000);
-                }
-                Action::Restore { author, revision } => {
-                    let rollback = Request::Rollback { change: self.change(), author, app: APP.into(), to: revision };
-                    self.cluster.world.ask(at, 0, rollback);
-                    (driver.outcome, driver.busy_until) =
-                        (Some(Outcome::Restored(Ok(()))), now + 200 + self.draw(1_000));
-                }
-                Action::Report(status) => self.report(at, Some(&status)),
-                Action::Wait(ms) => driver.busy_until = now + ms,
-                _ => return,
-            }
-        }
-        self.drivers[at] = Some(driver);
-    }
-
-    fn deploy(&mut self, at: usize, commit: usize, author: String) -> Result<Vec<String>, Refusal> {
-        assert!(self.deployed(at) <= Some(commit), "machine {at} goes back to commit {commit}");
-        self.attempts.push(commit);
-        match self.commits[commit] {
-            Content::Invalid => return Err(Refusal::Files("unknown key".into())),
-            Content::Refused => return Err(Refusal::Cluster("no such image".into())),
-            _ => {}
-        }
-        let deploy = Request::Deploy { change: self.change(), author, app: APP.into(), spec: self.spec(commit) };
-        self.cluster.world.ask(at, 0, deploy);
-        Ok(Vec::new())
+        self.driver.deployed(&self.cluster.world, at)
     }
 
     fn run(&mut self, ms: u64) {
         for _ in 0..ms / TICK_MS {
-            (0..MACHINES).for_each(|at| self.drive(at));
+            self.driver.drive(&mut self.cluster.world);
             self.cluster.run(TICK_MS);
         }
     }
 
     fn row(&self) -> Option<SourceRow> {
-        let view = self.cluster.view(0);
-        Some(RowDraft::of(view, view.setting(NAMESPACE, APP)?).finish())
+        self.driver.row(&self.cluster.world, 0)
     }
 
     fn worker(&self) -> usize {
@@ -165,7 +49,7 @@ impl Story {
         let is_settled = |story: &Self| {
             let tasks = (0..MACHINES).flat_map(|at| story.cluster.containers(at, APP));
             let versions: Vec<_> = tasks.map(|task| task.spec.environment.get("VERSION").cloned()).collect();
-            let head = format!("{:012}", story.commits.len() - 1);
+            let head = format!("{:012}", story.driver.head());
             story.row().is_some_and(|row| row.state == state && row.head.is_some_and(|one| one.id == head))
                 && (0..MACHINES).all(|at| story.deployed(at) == Some(commit))
                 && versions == [Some(commit.to_string()), Some(commit.to_string())]
@@ -177,10 +61,6 @@ impl Story {
             calm_ms = if is_settled(self) { calm_ms + 500 } else { 0 };
         }
         self.row().unwrap()
-    }
-
-    fn attempts_at(&self, commit: usize) -> usize {
-        self.attempts.iter().filter(|one| **one == commit).count()
     }
 }
 
@@ -195,15 +75,15 @@ fn a_failed_commit_is_reported_and_given_up_while_the_last_good_one_runs() {
         (Content::FailsJob, "the job shop.migrate.1 failed", 1),
         (Content::Refused, "no such image", 10),
     ] {
-        story.commits.push(content);
+        story.driver.commits.push(content);
         story.run(if content == Content::Refused { 60_000 } else { 0 });
         let row = story.settle(SourceState::Failed, 0);
         assert!(row.error.as_ref().unwrap().contains(text) && row.drift.is_empty(), "{row:?}");
         assert_eq!(row.commit.unwrap().id, "000000000000");
-        assert_eq!(story.attempts_at(story.commits.len() - 1), attempts, "{content:?}");
+        assert_eq!(story.driver.attempts_at(story.driver.head()), attempts, "{content:?}");
         assert_eq!(failures(&story.cluster.view(1)), [(NAMESPACE.into(), APP.into(), row.error.unwrap())]);
     }
-    story.commits.push(Content::Good);
+    story.driver.commits.push(Content::Good);
     story.settle(SourceState::Synced, 6);
     assert_eq!(failures(&story.cluster.view(1)), []);
     assert_eq!(story.cluster.view(1).history(APP, false).unwrap().revisions.last().unwrap().author, "git 000000000006");
@@ -222,11 +102,11 @@ fn drift_outlasts_a_change_of_worker_and_ends_with_a_sync() {
     story.run(20_000);
     let row = story.row().unwrap();
     assert_eq!(
-        (row.state, row.drift, story.attempts_at(0)),
+        (row.state, row.drift, story.driver.attempts_at(0)),
         (SourceState::Drifted, vec!["test: scale to 3".into()], 1)
     );
     assert_eq!(story.cluster.view(0).reports::<Status>().len(), 1, "the interim worker deletes its report");
-    story.set_source(1);
+    story.driver.set_source(&mut story.cluster.world, 0, 1);
     story.settle(SourceState::Synced, 0);
 }
 
@@ -235,22 +115,23 @@ fn a_first_commit_that_fails_stays_until_a_better_one() {
     let mut story = Story::new(3, Content::Crashes);
     story.run(40_000);
     assert_eq!(
-        (story.row().unwrap().state, story.deployed(0), story.attempts_at(0)),
+        (story.row().unwrap().state, story.deployed(0), story.driver.attempts_at(0)),
         (SourceState::Failed, Some(0), 1)
     );
-    story.commits.push(Content::Good);
+    story.driver.commits.push(Content::Good);
     story.settle(SourceState::Synced, 1);
 }
 
 #[test]
 fn workers_that_crash_or_are_cut_off_end_at_the_last_good_commit() {
     for seed in 1..=6 {
+        let mut rng = SimRng::new(seed, "faults");
         let mut story = Story::new(seed, Content::Good);
         story.settle(SourceState::Synced, 0);
         for content in [Content::Good, Content::Crashes, Content::Good] {
             let (worker, good) = (story.worker(), story.deployed(0).unwrap());
-            story.commits.push(content);
-            let (before_ms, fault_ms, is_crash) = (story.draw(8_000), story.draw(25_000), story.draw(2) == 0);
+            story.driver.commits.push(content);
+            let (before_ms, fault_ms, is_crash) = (rng.below(8_000), rng.below(25_000), rng.below(2) == 0);
             story.run(before_ms);
             if is_crash {
                 story.cluster.world.crash(worker, true)
@@ -259,8 +140,8 @@ fn workers_that_crash_or_are_cut_off_end_at_the_last_good_commit() {
             }
             story.run(fault_ms);
             if content == Content::Good {
-                story.commits.push(content);
-                let after_ms = story.draw(4_000);
+                story.driver.commits.push(content);
+                let after_ms = rng.below(4_000);
                 story.run(after_ms);
             }
             if is_crash {
@@ -268,12 +149,44 @@ fn workers_that_crash_or_are_cut_off_end_at_the_last_good_commit() {
             } else {
                 story.cluster.world.network.mend_all()
             }
-            let head = story.commits.len() - 1;
+            let head = story.driver.head();
             match content {
                 Content::Good => story.settle(SourceState::Synced, head),
                 _ => story.settle(SourceState::Failed, good),
             };
-            assert!(story.attempts_at(head) <= 3, "seed {seed} flaps: {:?}", story.attempts);
+            assert!(story.driver.attempts_at(head) <= 3, "seed {seed} flaps: {:?}", story.driver.attempts);
         }
     }
+}
+
+#[test]
+fn a_commit_is_deployed_again_if_a_concurrent_rollback_wins_the_merge() {
+    let is_undone = |seed: u64| {
+        let mut story = Story::new(seed, Content::Good);
+        for commit in 0..2 {
+            story.settle(SourceState::Synced, commit);
+            story.driver.commits.push(Content::Good);
+        }
+        let worker = story.worker();
+        while story.driver.row(&story.cluster.world, worker).unwrap().state != SourceState::Deploying {
+            story.run(TICK_MS);
+        }
+        story.cluster.cut_off(worker);
+        let back = Request::Rollout {
+            change: ChangeId([1; 16]),
+            author: "ada".into(),
+            app: APP.into(),
+            service: Some("web".into()),
+            word: RolloutCommand::Back,
+        };
+        story.cluster.world.call((worker + 1) % MACHINES, back).unwrap().unwrap();
+        story.run(TICK_MS);
+        assert_eq!(story.deployed(worker), Some(2));
+        story.cluster.world.network.mend_all();
+        story.cluster.run(15_000);
+        let merged = story.deployed(worker);
+        story.settle(SourceState::Synced, 2);
+        merged == Some(0)
+    };
+    assert!((1..=8).any(is_undone), "the rollback never wins");
 }

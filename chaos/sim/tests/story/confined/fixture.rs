@@ -4,77 +4,22 @@ use std::ops::{Deref, DerefMut};
 
 use rialto_protocol::Input;
 use rialto_protocol::api::TaskRow;
-use rialto_protocol::base::codec::decode;
-use rialto_protocol::base::ids::{AppId, ChangeId};
 use rialto_protocol::base::injected_bug::ConfinementBug;
 use rialto_protocol::effect::{Reply, RequestError};
-use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::event::ClientRequest;
 use rialto_protocol::ledger::record::Kind;
-use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::app::NAMESPACE;
-use rialto_protocol::model::{AppSpec, OnLost, Restart, ServiceSpec};
+use rialto_protocol::model::{OnLost, ServiceSpec};
 use rialto_protocol::view::TaskFilter;
 use rialto_protocol::view::snapshot::claims_in;
+use rialto_sim::World;
+pub use rialto_sim::duties::runs::{Run, task};
 use rialto_sim::invariants::confined::{CLAIM_PREFIX, KEY_PREFIX, StoredRun};
 use rialto_sim::invariants::history;
-use rialto_sim::test_cluster::{TestCluster, service};
-use rialto_sim::{SimRng, World};
+use rialto_sim::test_cluster::TestCluster;
 
 /// How long a finished run is kept, and then its entry, in ms.
 pub const KEPT_MS: u64 = 150_000;
-
-/// A task without retries that succeeds after `ms`.
-pub fn task(ms: u64) -> ServiceSpec {
-    let command = vec!["sleep".into(), ms.to_string()];
-    ServiceSpec { command, restart: Restart::No, on_lost: OnLost::Retry(0), ..service(1, 10) }
-}
-
-/// A single run. Its change ID follows from its namespace and name, so a second request is a retry.
-#[derive(Clone, Debug)]
-pub struct Run {
-    pub app: AppId,
-    pub task: ServiceSpec,
-}
-
-impl Run {
-    pub fn new(name: &str, task: ServiceSpec) -> Self {
-        Self::in_namespace(NAMESPACE, name, task)
-    }
-
-    pub fn in_namespace(namespace: &str, name: &str, task: ServiceSpec) -> Self {
-        let mut run = Self { app: AppId { namespace: namespace.into(), name: name.into(), generation: 0 }, task };
-        run.app.generation = AppId::draw_generation(&run.change("deploy"));
-        run
-    }
-
-    fn change(&self, action: &str) -> ChangeId {
-        ChangeId(SimRng::new(0, &format!("{action} {}/{}", self.app.namespace, self.app.name)).bytes())
-    }
-
-    fn scoped(&self, request: Request) -> ClientRequest {
-        let scope = Scope::new(&self.app.namespace, "ada", Role::Admin);
-        Request::Scoped { scope, request: Box::new(request) }.into()
-    }
-
-    pub fn deploy(&self) -> ClientRequest {
-        let spec = AppSpec { services: [("run".into(), self.task.clone())].into(), single_run: true };
-        let (change, author, app) = (self.change("deploy"), "ada".into(), self.app.name.clone());
-        self.scoped(Request::Deploy { change, author, app, spec })
-    }
-
-    pub fn scale(&self, replicas: u32) -> ClientRequest {
-        let (change, author, app) = (self.change("scale"), "ada".into(), self.app.name.clone());
-        self.scoped(Request::Scale { change, author, app, service: None, replicas })
-    }
-
-    pub fn remove(&self) -> ClientRequest {
-        self.scoped(Request::Remove { change: self.change("remove"), author: "ada".into(), app: self.app.name.clone() })
-    }
-
-    pub fn lookup(&self) -> ClientRequest {
-        ClientRequest::FetchRuns { namespace: Some(self.app.namespace.clone()), name: Some(self.app.name.clone()) }
-    }
-}
 
 /// A job of `count` tasks that succeed after `ms`.
 pub fn job(count: u32, ms: u64) -> ServiceSpec {
@@ -183,13 +128,12 @@ impl Cluster {
 
     /// The entry of a run on a machine's disk.
     pub fn stored(&self, at: usize, run: &Run) -> Option<StoredRun> {
-        let value = self.world.machines[at].disk.local.get(&format!("{KEY_PREFIX}{}", run.app))?;
-        Some(decode(value).unwrap())
+        run.stored(&self.world, at)
     }
 
     /// The machines whose disks have a run in this stage.
     pub fn in_stage(&self, run: &Run, stage: &str) -> Vec<usize> {
-        self.machines().filter(|at| self.stored(*at, run).is_some_and(|stored| stored.stage == stage)).collect()
+        run.in_stage(&self.world, stage)
     }
 
     pub fn holders(&self, run: &Run) -> Vec<usize> {
@@ -234,13 +178,12 @@ impl Cluster {
 
     /// The rows of a run's tasks in one peer's view.
     pub fn rows(&self, at: usize, run: &Run) -> Vec<TaskRow> {
-        let filter = TaskFilter { app: Some(run.app.name.clone()), all: true, ..TaskFilter::default() };
-        self.view(at).in_namespace(&run.app.namespace).tasks(&filter)
+        run.rows(&self.world, at)
     }
 
     /// The row with a run's outcome in one peer's view.
     pub fn outcome(&self, at: usize, run: &Run) -> Option<TaskRow> {
-        self.rows(at, run).into_iter().find(|row| row.done)
+        run.outcome(&self.world, at)
     }
 
     /// The outcome that a client gets at one peer.
@@ -251,7 +194,7 @@ impl Cluster {
 
     /// The containers that were created for a run.
     pub fn containers_of(&self, run: &Run) -> Vec<&history::Run> {
-        self.world.promises.history.all().filter(|(task, _)| task.app == run.app).flat_map(|(_, all)| all).collect()
+        run.containers(&self.world)
     }
 
     /// Waits for a run's first container, and returns its machine.

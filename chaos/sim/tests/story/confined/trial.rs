@@ -3,22 +3,20 @@
 //! A failure also reports what the same seed does without confinement.
 
 use rialto_protocol::base::ids::ChangeId;
-use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::model::namespace::Quota;
-use rialto_protocol::model::{AppSpec, Batch, OnLost, Restart, ServiceSpec};
+use rialto_protocol::model::{AppSpec, Batch, OnLost, ServiceSpec};
+use rialto_sim::duties::runs::{Client, Clients};
 use rialto_sim::invariants::history;
 use rialto_sim::network::NetworkConditions;
 use rialto_sim::{SimRng, World};
 
-use super::fixture::{Cluster, KEPT_MS, Run, job, listing, lookup, task};
+use super::fixture::{Cluster, KEPT_MS, job, listing, lookup};
 
 /// The duration of the faults and of one step, and the time after them within which every run finishes, in ms.
 const FAULTS_MS: u64 = 30_000;
 const STEP_MS: u64 = 20;
 const SETTLE_MS: u64 = 100_000;
-/// A client tries another peer after this time, in ms.
-const PATIENCE_MS: u64 = 4_000;
 /// A machine that fails within this time after a task's end may not have told anyone, in ms.
 const REPORT_MS: u64 = 300;
 /// The limit for the mean number of messages about one run or task.
@@ -37,32 +35,15 @@ enum Level {
     Partitions,
 }
 
-/// A run and its client.
-struct Client {
-    run: Run,
-    /// The most containers that the run needs without faults.
-    attempts: usize,
-    /// When the client removes the run, in ms.
-    remove_ms: Option<u64>,
-    /// The peer of the open request, whether that is still the lookup, and when the client gives up on it.
-    open: Option<(usize, bool, u64)>,
-    ticket: u64,
-    /// The number of copies with which the run was acknowledged.
-    copies: Option<u32>,
-    is_removed: bool,
-    is_retried: bool,
-}
-
 struct Trial {
     cluster: Cluster,
     rng: SimRng,
     level: Level,
-    clients: Vec<Client>,
+    clients: Clients,
     /// The name and the number of tasks of each job.
     jobs: Vec<(String, u32)>,
     /// When each machine stopped, in ms.
     failures: Vec<(u64, usize)>,
-    tickets: u64,
     /// When each machine that is down starts again, in ms.
     returns: Vec<(u64, usize)>,
     lost: Vec<usize>,
@@ -76,8 +57,8 @@ impl Trial {
         cluster.set_quota("blue", Quota::default());
         cluster.world.network.captured = Some(Vec::new());
         let level = [Level::Calm, Level::Restarts, Level::Losses, Level::Delays, Level::Partitions][seed as usize % 5];
-        let (clients, jobs, failures) = (vec![], vec![], vec![]);
-        Self { cluster, rng, level, clients, jobs, failures, tickets: 0, returns: vec![], lost: vec![], calm_ms: 0 }
+        let clients = Clients::default();
+        Self { cluster, rng, level, clients, jobs: vec![], failures: vec![], returns: vec![], lost: vec![], calm_ms: 0 }
     }
 
     fn pass(&mut self, ms: u64) -> Result<(), String> {
@@ -91,33 +72,11 @@ impl Trial {
     }
 
     fn add_run(&mut self) {
-        let (now_ms, rng) = (self.cluster.world.now_ms(), &mut self.rng);
-        let (mut spec, mut attempts) = (task(rng.exponential(700)), 1);
-        match rng.below(8) {
-            0 => spec = task(rng.between(8_000, 14_000)),
-            1 => {
-                attempts = rng.between(2, 3) as usize;
-                let command = vec!["until".into(), attempts.to_string(), "true".into()];
-                spec = ServiceSpec { command, restart: Restart::OnFailure, on_lost: OnLost::Replace, ..spec };
-            }
-            2 => spec.on_lost = OnLost::Replace,
-            _ => {}
-        }
-        let remove_ms = rng.chance(0.15).then(|| now_ms + rng.exponential(3_000));
         // Both namespaces use the same names.
-        let number = self.clients.len();
-        let run = Run::in_namespace(["default", "blue"][number % 2], &format!("run-{}", number / 2), spec);
-        let (open, ticket, copies) = (None, 0, None);
-        self.clients.push(Client {
-            run,
-            attempts,
-            remove_ms,
-            open,
-            ticket,
-            copies,
-            is_removed: false,
-            is_retried: false,
-        });
+        let number = self.clients.all.len();
+        let name = format!("run-{}", number / 2);
+        let now_ms = self.cluster.world.now_ms();
+        self.clients.all.push(Client::draw(["default", "blue"][number % 2], &name, now_ms, &mut self.rng));
     }
 
     fn add_job(&mut self) {
@@ -157,54 +116,17 @@ impl Trial {
         Ok(())
     }
 
-    fn send(&mut self, at: usize, request: ClientRequest) -> u64 {
-        self.tickets += 1;
-        self.cluster.world.submit(at, self.tickets, request);
-        self.tickets
-    }
-
-    /// Handles the responses, and sends the requests that are due.
-    fn serve_clients(&mut self) {
-        let now_ms = self.cluster.world.now_ms();
-        for number in 0..self.clients.len() {
-            let client = &mut self.clients[number];
-            client.is_retried |= client.open.take_if(|(.., until_ms)| *until_ms <= now_ms).is_some();
-            let is_due =
-                client.copies.is_none() || !client.is_removed && client.remove_ms.is_some_and(|ms| ms <= now_ms);
-            if client.open.is_none()
-                && is_due
-                && let Some(at) = self.any_peer()
-            {
-                self.clients[number].ticket = self.send(at, self.clients[number].run.lookup());
-                self.clients[number].open = Some((at, true, now_ms + PATIENCE_MS));
-            }
-        }
-        while let Some(response) = self.cluster.world.answers.pop_front() {
-            let Some(number) = self.clients.iter().position(|client| client.ticket == response.ticket) else {
-                continue;
-            };
-            let client = &mut self.clients[number];
-            match (client.open.take(), response.reply) {
-                (Some((at, true, until_ms)), _) => {
-                    client.open = Some((at, false, until_ms));
-                    let request = if client.copies.is_none() { client.run.deploy() } else { client.run.remove() };
-                    self.clients[number].ticket = self.send(at, request);
-                }
-                (Some(_), Ok(Reply::Changed { copies, .. })) if client.copies.is_none() => client.copies = Some(copies),
-                (Some(_), Ok(Reply::Changed { .. })) => client.is_removed = true,
-                (Some(_), Err(RequestError::NotFound(_))) => client.remove_ms = Some(now_ms + PATIENCE_MS),
-                _ => {}
-            }
-        }
+    fn send(&mut self, at: usize, request: ClientRequest) {
+        self.clients.send(&mut self.cluster.world, at, request);
     }
 
     fn browse(&mut self) {
-        let request = match self.rng.pick(&self.clients[self.clients.len().saturating_sub(5)..]) {
+        let request = match self.rng.pick(&self.clients.all[self.clients.all.len().saturating_sub(5)..]) {
             Some(client) if self.rng.chance(0.5) => client.run.lookup(),
             _ if self.rng.chance(0.5) => lookup(&format!("job-{}", self.jobs.len().saturating_sub(1))),
             _ => listing(self.rng.chance(0.5).then_some("blue")),
         };
-        self.any_peer().into_iter().for_each(|at| _ = self.send(at, request.clone()));
+        self.any_peer().into_iter().for_each(|at| self.send(at, request.clone()));
     }
 
     fn take_down(&mut self, at: usize, power: bool, ms: u64) {
@@ -259,41 +181,22 @@ impl Trial {
             self.cluster.world.network.weather = NetworkConditions::FAIR;
             self.cluster.world.network.mend_all();
         }
-        self.serve_clients();
+        self.clients.serve(&mut self.cluster.world, &mut self.rng);
         self.pass(ms)
     }
 
     /// Checks that a run has an outcome or is removed, and how often it has started.
     fn check_run(&mut self, number: usize) -> Result<(), String> {
-        let (at, run) = (self.any_peer().unwrap(), self.clients[number].run.clone());
-        let outcome = self.cluster.fetch_outcome(at, &run);
-        let (client, containers) = (&self.clients[number], self.cluster.containers_of(&run));
-        let holders = self.cluster.holders(&run);
-        let fail = |text: &str| {
-            Err(format!("{} {text}: {containers:?}, m{at} shows {outcome:?}, holders: {holders:?}", run.app))
-        };
-        let is_durable = client.copies.is_some_and(|copies| copies as usize > self.lost.len());
-        let exists = self.cluster.view(at).in_namespace(&run.app.namespace).app(&run.app.name).is_some();
-        if client.copies.is_none() {
-            return fail("was never acknowledged");
-        }
-        if client.remove_ms.is_none() && outcome.is_none() && (is_durable || exists) {
-            return fail("has no outcome");
-        }
-        // An acknowledged removal may have had its only copies on the lost machines.
-        let may_exist = client.remove_ms.is_none() || client.is_removed && !self.lost.is_empty();
-        if exists && !may_exist {
-            return fail("is not removed");
-        }
-        let has_succeeded = containers.iter().any(|one| matches!(one.ended, Some((_, Some(0)))));
-        if outcome.as_ref().is_some_and(|row| row.exit_code == Some(0)) && !has_succeeded {
-            return fail("has an outcome that no task had");
-        }
+        let (at, run) = (self.any_peer().unwrap(), self.clients.all[number].run.clone());
+        self.cluster.call(at, run.lookup()).unwrap();
+        let client = &self.clients.all[number];
+        client.check(&self.cluster.world, at, self.lost.len())?;
+        let containers = self.cluster.containers_of(&run);
         // Replicated runs also start twice after a pause, lost messages or a partition.
         let may_repeat =
             self.level >= Level::Delays || self.level == Level::Losses && run.task.on_lost == OnLost::Replace;
         if containers.len() > client.attempts && !may_repeat {
-            return fail("has started too often");
+            return Err(format!("{} has started too often: {containers:?}", run.app));
         }
         Ok(())
     }
@@ -312,19 +215,19 @@ impl Trial {
         self.calm_ms = 0;
         (0..SETTLE_MS / 200).try_for_each(|_| self.step(200))?;
         let messages = self.cluster.world.network.captured.take().unwrap_or_default().len();
-        let tasks = self.clients.len() + self.jobs.iter().map(|(_, count)| *count as usize).sum::<usize>();
+        let tasks = self.clients.all.len() + self.jobs.iter().map(|(_, count)| *count as usize).sum::<usize>();
         if messages > MESSAGES_MAX * tasks {
             return Err(format!("{messages} messages for {tasks} tasks"));
         }
         (0..self.jobs.len()).try_for_each(|number| self.check_job(number))?;
-        (0..self.clients.len()).try_for_each(|number| self.check_run(number))?;
+        (0..self.clients.all.len()).try_for_each(|number| self.check_run(number))?;
         self.check_end()
     }
 
     /// Lets the runs expire, and the lost machines return. No finished run may start again, and nothing may remain.
     fn check_end(mut self) -> Result<(), String> {
         let starts = |trial: &Self| -> Vec<usize> {
-            trial.clients.iter().map(|client| trial.cluster.containers_of(&client.run).len()).collect()
+            trial.clients.all.iter().map(|client| trial.cluster.containers_of(&client.run).len()).collect()
         };
         let job_starts =
             |trial: &Self| -> usize { trial.jobs.iter().map(|(name, _)| trial.cluster.starts(name)).sum() };
@@ -341,7 +244,7 @@ impl Trial {
         while !self.cluster.remains().is_empty() && self.cluster.world.now_ms() < until_ms {
             self.pass(30_000)?;
         }
-        for ((client, before), after) in self.clients.iter().zip(before).zip(starts(&self)) {
+        for ((client, before), after) in self.clients.all.iter().zip(before).zip(starts(&self)) {
             // A lost machine may hold the first request of a retry, of which no other peer knows.
             if after > before && before > 0 && !client.is_retried {
                 return Err(format!("{} started again: {:?}", client.run.app, self.cluster.containers_of(&client.run)));
