@@ -16,7 +16,7 @@ const WAIT_MS: u64 = 2_345;
 fn add(brain: &mut Brain, number: u8, protocol: u32) -> PeerId {
     let id = PeerId([number; 32]);
     let now = brain.now();
-    brain.index_mut().machines.insert(id, Arc::new(Machine { protocol, ..machine(0) }));
+    brain.index_mut().machine(id, Arc::new(Machine { protocol, ..machine(0) }));
     let member = Member { id, rack: None, life: 1, restarting_until: None, wall: now.wall, draining: false };
     brain.members_mut().upsert(now, member);
     id
@@ -42,7 +42,9 @@ fn an_eligible_peer_is_a_live_member_with_the_protocol() {
     assert_eq!(Vec::from_iter(brain.env.eligible_for(Duty::Pulls)), [me, older, silent]);
     assert!(!brain.env.is_eligible_for(Duty::Pulls, &PeerId([9; 32])));
 
-    for ms in (100..120_000).step_by(100) {
+    let now = brain.now();
+    brain.members_mut().verdict(now, &older, &silent, 1);
+    for ms in (100..20_000).step_by(100) {
         notifies_at(&mut brain, ms);
     }
     assert!(!brain.env.is_eligible_for(Duty::Keyed, &silent));
@@ -64,6 +66,8 @@ fn a_peer_that_awaits_its_first_contact_keeps_a_duty_and_does_not_act() {
 fn the_deadline_of_the_wait_notifies_the_watchers_once() {
     let mut brain = founder();
     brain.env.cx.suspend_writes(WAIT_MS);
+    // The founder's other timers fire first.
+    notifies_at(&mut brain, WAIT_MS - 2);
     assert!(!notifies_at(&mut brain, WAIT_MS - 1));
     assert_eq!(brain.next_deadline(), Some(WAIT_MS));
     assert!(notifies_at(&mut brain, WAIT_MS));
@@ -78,5 +82,6 @@ fn the_first_contact_notifies_the_watchers_once() {
     assert!(!notifies_at(&mut brain, 10));
     brain.env.end_first_contact_wait();
     assert!(notifies_at(&mut brain, 20));
-    assert!(!notifies_at(&mut brain, WAIT_MS));
+    brain.env.end_first_contact_wait();
+    assert!(!notifies_at(&mut brain, 30));
 }
