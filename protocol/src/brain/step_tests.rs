@@ -1,6 +1,6 @@
 //! Tests a brain through [`Brain::step`] alone, as a driver uses it.
 
-mod system_tasks;
+mod system_task_tests;
 
 use super::*;
 use crate::base::ids::ChangeId;

@@ -8,7 +8,6 @@ use crate::model::namespace::Namespace;
 use crate::model::policy::Policy;
 use crate::model::provider_task::ProviderTask;
 use crate::model::resources::MEMORY_BYTES;
-use crate::view::TaskFilter;
 
 fn service() -> ServiceSpec {
     ServiceSpec { image: "host".into(), replicas: 1, ..ServiceSpec::default() }
@@ -66,7 +65,7 @@ fn a_system_task_neither_takes_nor_needs_room_or_quota() {
         let remove = Request::Remove { change: ChangeId([4; 16]), author: "ada".into(), app: "before".into() };
         driver.call(remove).unwrap();
         let view = driver.brain.view(driver.now);
-        let listed = view.system_tasks(None, &view.tasks(&TaskFilter::default()));
+        let listed = view.system_tasks(None, &view.tasks(&Default::default()));
         let apps: Vec<&str> = listed.iter().filter_map(|task| task.split('.').next()).collect();
         assert_eq!(apps, ["after", "before"]);
     }
