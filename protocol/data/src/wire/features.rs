@@ -1,4 +1,4 @@
-//! Decides which protocol version an app needs. A feature that older peers would misread needs one row in [`FEATURES`].
+//! Decides which protocol version an app needs. A feature that older peers would misread needs one row in `FEATURES`.
 
 use super::{PROTOCOL_POOL, PROTOCOL_SAFETY};
 use crate::model::app::is_dns_label;
