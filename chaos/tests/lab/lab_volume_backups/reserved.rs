@@ -1,10 +1,10 @@
-//! System tasks run on a fully reserved machine, in a namespace that has reached its hard limit.
+//! System tasks run on a fully reserved machine, in a namespace that has reached its hard limit. A user can remove one.
 
 use rialto_chaos::netns::GitServer;
 use rialto_protocol::api::{TaskRow, has_ended};
 
 use super::{PASSWORD, back_up_until, machines, set_secret};
-use crate::{TIMEOUT, wait_for_output};
+use crate::{TIMEOUT, app_file, wait_for_output};
 
 const APP: &str = "services:
   db:
@@ -43,6 +43,8 @@ fn a_source_and_a_backup_need_no_room_and_no_quota() {
     let git = machine.ps().unwrap().into_iter().find(|row| row.service == "git" && row.state == "running").unwrap();
     let scaled = machine.cli(&["scale", &format!("{}.git=9", git.app)]).unwrap();
     assert!(scaled.stderr.contains("is a system task"), "{scaled:?}");
+    let restarted = machine.cli(&["restart", &git.task]).unwrap();
+    assert!(restarted.stderr.contains("is a system task"), "{restarted:?}");
     machine.done(&["rm", "--yes", &git.app]).unwrap();
     machine.done(&["source", "sync", "shop"]).unwrap();
     back_up_until(machine, "default", "shop/data", |output| output.code == 0);
@@ -54,4 +56,22 @@ fn a_source_and_a_backup_need_no_room_and_no_quota() {
     assert!(!machine.done(&["ps"]).unwrap().stdout.contains("restic"));
     assert!(machine.done(&["ps", "--all"]).unwrap().stdout.contains("restic"));
     assert!(machine.json::<Vec<TaskRow>>(&["ps"]).unwrap().iter().any(is_restic));
+}
+
+#[test]
+fn removing_the_task_of_restic_ends_a_backup_whose_dump_hangs() {
+    let Some((mut lab, target)) = machines(1) else { return };
+    lab.found().unwrap();
+    let machine = lab.machine(0);
+    set_secret(&lab, "default", &format!("RESTIC_PASSWORD={PASSWORD}\n"));
+    let dump = "dump: [sh, -c, 'echo rows; if mkdir /data/first; then exec sleep 3600; fi'], secret:";
+    let file = app_file(&lab, "shop", &APP.replace("secret:", dump).replace("TARGET", target.to_str().unwrap()));
+    machine.done(&["deploy", "--app", "shop", "-f", file.to_str().unwrap()]).unwrap();
+    let mut first = machine.cli_command(&["volume", "backup", "shop/data", "--now"]).spawn().unwrap();
+    wait_for_output("the dump", machine, &["exec", "shop.db", "--", "ls", "/data/first"], |output| output.code == 0);
+
+    let restic = machine.ps().unwrap().into_iter().find(|row| row.service == "restic" && row.state == "running");
+    machine.done(&["rm", "--yes", &restic.unwrap().app]).unwrap();
+    back_up_until(machine, "default", "shop/data", |output| output.code == 0);
+    assert!(!first.wait().unwrap().success());
 }

@@ -32,6 +32,11 @@ pub async fn restart(
         let message = format!("{} belongs to a framework, which runs each task once", claim.row.task);
         return Err(Problem::new(ErrorCode::Conflict, message).at("task").hint("have the framework replace the task"));
     }
+    let rows = [claim.row.clone()];
+    if api.read(move |view| !view.system_tasks(Some(&rows[0].app), &rows).is_empty()).await? {
+        let message = format!("{} is a system task, so you can only stop or remove it", claim.row.task);
+        return Err(Problem::new(ErrorCode::Denied, message).at("task"));
+    }
     if claim.owner == api.me {
         api.request(event::Request::Restart(claim.claim)).await?;
         let answer: Json<_> = api.answer_with(claim.row).await?;

@@ -56,6 +56,17 @@ impl<'a> Upload<'a> {
         }
     }
 
+    /// Completes if restic ends or fails while it waits for input. It is safe to cancel.
+    pub async fn failure(&mut self) -> Error {
+        loop {
+            self.running.restart_wait();
+            let step = self.running.step().await;
+            if let Err(error) = step.and_then(|step| observe(step, &mut self.running, &mut self.report)) {
+                return error;
+            }
+        }
+    }
+
     /// Declares the file complete, and waits until the backup is stored.
     ///
     /// # Errors

@@ -75,8 +75,12 @@ async fn run(
     let (mut bytes, mut errors) = (0, Vec::new());
     loop {
         progress.send_replace(step("saving the dump", bytes, 0));
-        let frame =
-            timeout(SILENCE_MAX, session.receive()).await.map_err(|_| broken("was silent for an hour".into()))?;
+        let received = tokio::select! {
+            biased;
+            received = timeout(SILENCE_MAX, session.receive()) => received,
+            error = upload.failure() => return Err(error.into()),
+        };
+        let frame = received.map_err(|_| broken("was silent for an hour".into()))?;
         match frame.map_err(interrupted)? {
             Frame::Output(output) => {
                 bytes += output.len() as u64;
