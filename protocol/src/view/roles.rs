@@ -12,6 +12,11 @@ impl View<'_> {
         spec.map_or(Some(Role::Admin), |spec| spec.api)
     }
 
+    /// Whether this machine has a task that has not ended. An ended task has no specification, and so no known role.
+    pub fn has_live_task(&self, claim: &ClaimId) -> bool {
+        self.brain.bidder().claims.get(claim).is_some_and(|mine| !mine.claim.state.has_ended())
+    }
+
     /// The highest role among the local tasks and the deployed services that mount a volume.
     pub fn volume_role(&self, volume: &Volume) -> Option<Role> {
         let tasks = self.brain.bidder().claims.values().filter(|mine| !mine.claim.state.has_ended());

@@ -52,6 +52,7 @@ mod reports;
 mod resizes;
 mod restores;
 mod retirement;
+mod roles;
 mod rollouts;
 mod routes;
 mod scheduled_backups;

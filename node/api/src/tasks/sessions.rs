@@ -264,8 +264,13 @@ pub fn require_role(api: &Shared, subject: &str, role: Option<Role>) -> Result<(
 /// Rejects a caller that may not enter a task of this machine.
 pub(super) async fn require_entry(api: &Shared, claim: &ClaimAt) -> Result<(), Problem> {
     let id = claim.claim;
-    let found = api.read(move |view| (view.task_role(&id), view.is_backup_task(&id), view.is_provider_task(&id)));
-    let (role, is_backup, is_provider) = found.await?;
+    let found = api.read(move |view| {
+        view.has_live_task(&id).then(|| (view.task_role(&id), view.is_backup_task(&id), view.is_provider_task(&id)))
+    });
+    // The task can end after its name was resolved. Clients retry a conflict, but not a denial.
+    let Some((role, is_backup, is_provider)) = found.await? else {
+        return Err(Problem::new(ErrorCode::Conflict, format!("{} has ended", claim.row.task)).at("task"));
+    };
     require_role(api, &claim.row.task, role)?;
     // Such a task has the machine's programs, whatever its namespace allows, or an invitation.
     if (is_backup || is_provider) && !api.caller.is_cluster_admin {
