@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2, readlinkat};
-use nix::sys::stat::{Mode, fchmod, futimens, mkdirat, umask};
+use nix::sys::stat::{Mode, UtimensatFlags, fchmod, futimens, mkdirat, umask, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, fchownat, linkat, mkfifoat, symlinkat, unlinkat};
 use rialto_data::api::ErrorCode;
@@ -40,6 +40,8 @@ const LOCATE: OFlag = OFlag::O_PATH.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOE
 const DEPTH_MAX: usize = 256;
 /// The most hard-linked files to track. Further links are archived as separate files.
 const LINKS_MAX: usize = 1 << 18;
+/// The most directories and symlinks whose times are kept. Further ones get the time of the extraction.
+const DATED_MAX: usize = 1 << 18;
 
 /// Sends the file or directory at `path` as an archive, under its own name.
 pub fn read(root: &File, path: &str, connection: &mut Connection) -> Result<(), Failed> {
@@ -215,6 +217,7 @@ pub fn write(
         Ok((!inner.as_os_str().is_empty()).then(target))
     };
     let mut archive = FrameReader { connection, held: Vec::new(), at: 0, ended: false, read_past_end: false };
+    let mut dated = Vec::new();
     tar_entries::read_sparse(&mut archive, |member, map, content| {
         let Some(to) = target(&member.path)? else {
             return match owners == Owners::Kept && member.kind.is_dir() && dir == Path::new(".") {
@@ -233,12 +236,22 @@ pub fn write(
             return Err(over_limit());
         }
         written.map_err(unwritable)?;
+        let is_dated_later = member.kind.is_dir() || member.kind.is_symlink();
+        if owners == Owners::Kept && is_dated_later && dated.len() < DATED_MAX {
+            dated.push((to.clone(), TimeSpec::new(member.date.0, member.date.1)));
+        }
         if let Some(left) = &mut room {
             let made = open(root, &to, LOCATE).and_then(|made| File::from(made).metadata()).map_err(unwritable)?;
             *left = left.checked_sub(made.blocks() * 512).ok_or_else(over_limit)?;
         }
         Ok(())
     })?;
+    // Each new entry changes the time of its directory, so this comes last.
+    for (to, time) in &dated {
+        // A running task may have removed the entry.
+        let _ = above(root, to)
+            .and_then(|(dir, name)| Ok(utimensat(&dir, name, time, time, UtimensatFlags::NoFollowSymlink)?));
+    }
     match archive.read_past_end && owners == Owners::Kept {
         true => Err(failed(ErrorCode::Invalid, "the archive is truncated: its end marker is missing")),
         false => Ok(()),
