@@ -11,13 +11,15 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
+use rialto_node_backups::snapshots::Undo;
 use rialto_node_base::background;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame};
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::Volume;
-use rialto_protocol::model::namespace::qualify;
+use rialto_protocol::model::namespace::{cli_for, qualify};
+use rialto_protocol::model::snapshots::REPLACED_HOURS;
 use rialto_protocol::view::{Eligible, RestorePlan};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -161,8 +163,43 @@ async fn serve(api: Shared, plan: RestorePlan, volume: Volume, stream: DuplexStr
 /// Replaces the contents of an existing volume.
 async fn replace(api: &Shared, plan: &RestorePlan, volume: &Volume, client: &mut Client) -> Result<(), Problem> {
     wait_until_unused(api, volume.id, client).await?;
-    extract(open_copy(api, &volume.id.hex()).await?, plan, client).await?;
+    let session = open_copy(api, &volume.id.hex()).await?;
+    let undo = prepare_undo(api, plan, volume, client).await?;
+    let extracted = extract(session, plan, client).await;
+    if let Some(undo) = undo {
+        // A broken session or disk leaves it open whether the data was replaced.
+        let is_refusal = |problem: &Problem| {
+            matches!(problem.body().code, ErrorCode::Invalid | ErrorCode::Conflict | ErrorCode::Denied)
+        };
+        undo.finish(extracted.as_ref().is_err_and(is_refusal)).await;
+    }
+    extracted?;
     record(api, plan, volume.id).await
+}
+
+/// Arranges for the present data to stay, and tells the client how to get it back, or that it will be lost.
+async fn prepare_undo(
+    api: &Shared,
+    plan: &RestorePlan,
+    volume: &Volume,
+    client: &mut Client,
+) -> Result<Option<Undo>, Problem> {
+    let Some(snapshots) = &api.snapshots else { return Ok(None) };
+    let room = api.read(|view| view.disk_room()).await?;
+    let prepared = snapshots.prepare_undo(volume, room).await;
+    let note = match &prepared {
+        Ok(None) => return Ok(None),
+        Ok(Some(undo)) => format!(
+            "the data that this restore replaces stays for {REPLACED_HOURS} hours; `{} volume restore {} --from {}` \
+             brings it back",
+            cli_for(api.namespace()),
+            plan.name,
+            undo.snapshot.id
+        ),
+        Err(error) => format!("warning: this restore cannot be undone, because the present data cannot stay: {error}"),
+    };
+    client.note(note).await?;
+    Ok(prepared.unwrap_or_default())
 }
 
 /// Waits for the tasks that are stopping. Fails if a task keeps using the volume.

@@ -4,6 +4,7 @@
 //! name only once it is complete and durable, and loses it before it is deleted. A reader also keeps its snapshot
 //! through the deletion of the volume, and the last one completes that deletion.
 
+mod replaced;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,7 @@ use rialto_node_base::reserve;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_base::sys::tree_size::tree_size;
 
+pub use self::replaced::{Reservation, keep_replaced};
 use crate::freeze::Frozen;
 use crate::mounts::{self, Held, clear};
 use crate::transfer::LocalCopy;
@@ -114,9 +116,9 @@ fn is_in_use(snapshot: &Path) -> bool {
     matches!(mounts::alone(snapshot), Ok(None))
 }
 
-/// The disk space of the snapshots in a volume's directory, without those of backups.
+/// The disk space of the snapshots in a volume's directory, without those of backups and restores.
 pub(crate) fn lasting_bytes(volume: &Path) -> u64 {
-    let lasting = complete(volume).filter(|(snapshot, _)| snapshot.origin != Origin::Backup);
+    let lasting = complete(volume).filter(|(snapshot, _)| !matches!(snapshot.origin, Origin::Backup | Origin::Restore));
     lasting.fold(0, |sum, (snapshot, _)| sum.saturating_add(snapshot.bytes))
 }
 

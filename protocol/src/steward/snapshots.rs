@@ -5,7 +5,7 @@
 
 use super::cron::{LATE_MS, next_run};
 use crate::model::protection::SnapshotPolicy;
-use crate::model::snapshots::{Origin, Snapshot};
+use crate::model::snapshots::{Origin, REPLACED_HOURS, Snapshot};
 
 /// A failed snapshot is repeated after this long, unless its schedule comes first. Each attempt can pause tasks.
 const RETRY_MS: u64 = 3_600_000;
@@ -41,6 +41,11 @@ pub fn expired<'a>(policy: &SnapshotPolicy, snapshots: &'a [Snapshot], now: u64)
     judged.filter_map(|(snapshot, stays)| (!stays).then_some(snapshot)).collect()
 }
 
+/// When a snapshot is deleted whatever the volume's policy.
+pub fn lapses_at(snapshot: &Snapshot) -> Option<u64> {
+    (snapshot.origin == Origin::Restore).then(|| snapshot.taken_at.saturating_add(REPLACED_HOURS * 3_600_000))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -66,6 +71,13 @@ mod tests {
         assert_eq!(next(&[at(59, Origin::Request), at(900, Origin::Schedule)], 1, None), 24);
         assert_eq!(next(&[at(49, Origin::Schedule)], 900, Some(48)), 72);
         assert_eq!(next(&[at(24, Origin::Schedule)], 1, Some(60)), 61, "a failure is repeated, but not at once");
+    }
+
+    #[test]
+    fn only_replaced_data_lapses_and_no_policy_deletes_it_earlier() {
+        let all = [at(1, Origin::Restore), at(2, Origin::Request), at(3, Origin::Schedule)];
+        assert_eq!(all.each_ref().map(lapses_at), [Some(25 * HOUR), None, None]);
+        assert!(expired(&daily(), &all, NOW).is_empty());
     }
 
     #[test]

@@ -96,7 +96,7 @@ impl View<'_> {
     fn all_snapshots(&self, id: VolumeId) -> Vec<Snapshot> {
         match self.primary_report(id) {
             Some(report) => report.snapshots.iter().filter_map(Snapshot::of_block).collect(),
-            None => self.snapshot_record(id).map(|(_, record)| record.snapshots.clone()).unwrap_or_default(),
+            None => self.snapshot_record(id).map(|(_, record)| record.all()).unwrap_or_default(),
         }
     }
 

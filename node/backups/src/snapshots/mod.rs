@@ -3,6 +3,8 @@
 //! A plain volume keeps each snapshot as a directory ([`rialto_node_task::snapshots`]). A block volume keeps them in its
 //! copies, and only its primary can use them.
 
+mod undo;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -21,6 +23,7 @@ use rialto_node_task::snapshots::{SnapshotReader, no_room, no_such_snapshot};
 use rialto_node_task::transfer::on_thread;
 use rialto_node_task::volumes::{DATA, VolumeStore};
 use tokio::sync::{Mutex as Turn, Notify};
+pub use undo::Undo;
 
 /// The number of plain volumes that are copied at once. More would lengthen each other's pauses.
 const COPYING_MAX: usize = 2;

@@ -15,7 +15,8 @@ use rialto_data::api::ErrorCode;
 use rialto_data::api::session::{Failed, Frame, Open};
 use rialto_node_base::sys::tree_size::tree_size;
 use rialto_node_task::volumes::{DATA, RESTORING, lock_restore};
-use rialto_node_task::{mounts, presence};
+use rialto_node_task::{mounts, presence, snapshots};
+use rialto_storage::unless_absent;
 
 use super::copy::{self, Owners};
 use super::frames::Connection;
@@ -93,9 +94,11 @@ fn restore(volume: &Path, user: &str, room: Option<u64>, connection: &mut Connec
     mounts::clear(&staging).map_err(&wrong)?;
     let restored = unpack(volume, &staging, room, connection).and_then(|()| {
         let _held = mounts::alone(volume).map_err(&wrong)?.ok_or_else(in_use)?;
-        swap(volume, &staging).map_err(&wrong)
+        swap(volume, &staging).map_err(&wrong)?;
+        let unkept = broken("the volume is restored, but its earlier data cannot be kept");
+        unless_absent(snapshots::keep_replaced(volume, &staging)).map(drop).map_err(unkept)
     });
-    // This is either a partial extraction or the volume's previous content.
+    // This is either a partial extraction or previous content that is not kept.
     let _ = mounts::clear(&staging);
     restored
 }

@@ -16,7 +16,7 @@ use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::Volume;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::snapshots::{Origin, Snapshot, SnapshotFailure, SnapshotRecord};
-use rialto_protocol::steward::snapshots::{expired, next_snapshot};
+use rialto_protocol::steward::snapshots::{expired, lapses_at, next_snapshot};
 use rialto_protocol::view::SnapshotDuty;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -132,7 +132,8 @@ impl Scheduler {
     ) -> Option<u64> {
         let (now, id, snapshots) = (wall_ms(), duty.volume.id, self.snapshots.clone());
         let old = duty.policy.iter().flat_map(|policy| expired(policy, listed, now));
-        let leftovers = listed.iter().filter(|snapshot| snapshots.is_leftover(snapshot));
+        let has_lapsed = |snapshot: &Snapshot| lapses_at(snapshot).is_some_and(|at| at <= now);
+        let leftovers = listed.iter().filter(|snapshot| snapshots.is_leftover(snapshot) || has_lapsed(snapshot));
         let doomed: Vec<String> = old.chain(leftovers).map(|snapshot| snapshot.id.clone()).collect();
         let delete_at = self.memories.get(&id).map_or(0, |memory| memory.delete_at).min(now + DELETE_AGAIN_MS);
         let delete_at = (!doomed.is_empty()).then_some(delete_at);
@@ -147,7 +148,8 @@ impl Scheduler {
             let (handle, volume) = (self.cx.handle.clone(), duty.volume.clone());
             self.jobs.spawn(async move { (id, Outcome::Taken(take(&snapshots, &handle, &volume).await)) });
         } else {
-            return delete_at.into_iter().chain(take_at).min();
+            let lapses = listed.iter().filter_map(lapses_at).filter(|at| *at > now);
+            return lapses.chain(delete_at).chain(take_at).min();
         }
         self.busy.insert(id);
         None

@@ -28,6 +28,24 @@ fn rows(reader: &SnapshotReader) -> Vec<u8> {
 }
 
 #[test]
+fn replaced_data_becomes_a_snapshot_only_while_one_is_reserved() {
+    let (data, store) = with_data();
+    let snapshot = Snapshot::new(1, 5, Origin::Restore);
+    drop(store.reserve_snapshot(ID, &snapshot).unwrap());
+    keep_replaced(&store.dir(ID), &store.data(ID)).unwrap();
+    assert!(store.snapshots(ID).is_empty() && store.data(ID).exists());
+
+    let reservation = store.reserve_snapshot(ID, &snapshot).unwrap();
+    assert!(store.snapshots(ID).is_empty());
+    keep_replaced(&store.dir(ID), &store.data(ID)).unwrap();
+    drop(reservation);
+    assert_eq!(rows(&store.open_snapshot(ID, &snapshot.id).unwrap().1), vec![1; 100_000]);
+    let mut targets = DiskTargets::default();
+    targets.volumes.insert(ID);
+    assert_eq!(crate::disk_use::measure(data.path(), "default", &targets).bytes(), 0, "no limit kills a task for it");
+}
+
+#[test]
 fn a_snapshot_keeps_its_contents_and_counts_as_used_space() {
     let (data, store) = with_data();
     let first = take(&store, 1, None, &|| true).unwrap();

@@ -23,7 +23,8 @@ pub struct SnapshotRow {
     pub machine: String,
     /// The time in RFC 3339.
     pub taken_at: String,
-    /// `request` (it stays until it is deleted) or `schedule` (the volume's `keep` deletes it).
+    /// `request` (it stays until it is deleted), `schedule` (the volume's `keep` deletes it) or `restore` (the data
+    /// that a restore replaced, which stays for 24 hours).
     pub origin: String,
     /// Its disk space on one machine. The snapshot of a block volume grows as the volume changes.
     pub bytes: u64,

@@ -5,10 +5,15 @@ use serde::{Deserialize, Serialize};
 use super::copies::BlockSnapshot;
 use super::disk_use::USE_BYTES_MAX;
 use super::volume::STAMP_MS_MAX;
+use crate::base::order::OrderBy;
 
 /// The maximum number of a volume's snapshots from its schedule, and that of those from requests. A block volume
 /// can store both, and a few for backups.
 pub const SNAPSHOTS_MAX: usize = 60;
+/// The maximum number of a volume's snapshots from restores.
+pub const REPLACED_MAX: usize = 4;
+/// How long the data that a restore has replaced stays, in hours.
+pub const REPLACED_HOURS: u64 = 24;
 /// The maximum number of snapshots in a record. A new one is taken before an old one is deleted.
 const RECORDED_MAX: usize = 3 * SNAPSHOTS_MAX;
 /// The maximum length of a failure's message, in characters.
@@ -27,7 +32,11 @@ pub enum Origin {
     Schedule,
     /// It is deleted when its backup ends.
     Backup,
+    /// It holds the data that a restore replaced, and is deleted after [`REPLACED_HOURS`].
+    Restore,
 }
+
+const ORIGINS: [Origin; 4] = [Origin::Request, Origin::Schedule, Origin::Backup, Origin::Restore];
 
 impl Origin {
     /// Its name in labels and in the API.
@@ -36,6 +45,7 @@ impl Origin {
             Self::Request => "request",
             Self::Schedule => "schedule",
             Self::Backup => "backup",
+            Self::Restore => "restore",
         }
     }
 }
@@ -73,7 +83,7 @@ impl Snapshot {
     pub fn from_label(label: &str, bytes: u64) -> Option<Self> {
         let (id, rest) = label.split_once('.')?;
         let (time, name) = rest.split_once('.')?;
-        let origin = [Origin::Request, Origin::Schedule, Origin::Backup].into_iter().find(|one| one.name() == name)?;
+        let origin = ORIGINS.into_iter().find(|one| one.name() == name)?;
         Some(Self { id: id.into(), taken_at: time.parse().ok()?, origin, bytes }).filter(Self::is_valid)
     }
 
@@ -114,6 +124,9 @@ pub struct SnapshotRecord {
     /// Those of a plain volume, oldest first. The records of its copies list those of a block volume.
     pub snapshots: Vec<Snapshot>,
     pub failure: Option<SnapshotFailure>,
+    /// Those from restores. They are apart, because peers of 293ea295 cannot decode their origin.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<Snapshot>,
 }
 
 impl SnapshotRecord {
@@ -121,7 +134,15 @@ impl SnapshotRecord {
     pub fn new(mut snapshots: Vec<Snapshot>, failure: Option<SnapshotFailure>) -> Self {
         snapshots.retain(|snapshot| snapshot.origin != Origin::Backup);
         snapshots.drain(..snapshots.len().saturating_sub(RECORDED_MAX));
-        Self { snapshots, failure }
+        let (replaced, snapshots) = snapshots.into_iter().partition(|snapshot| snapshot.origin == Origin::Restore);
+        Self { snapshots, failure, replaced }
+    }
+
+    /// The snapshots of every origin, oldest first.
+    pub fn all(&self) -> Vec<Snapshot> {
+        let mut all = [&self.snapshots[..], &self.replaced[..]].concat();
+        all.order_by_key(|snapshot| snapshot.taken_at);
+        all
     }
 
     /// Whether a record from another peer is within the bounds.
@@ -129,8 +150,8 @@ impl SnapshotRecord {
         let is_sound = |failure: &SnapshotFailure| {
             failure.at <= STAMP_MS_MAX && SnapshotFailure::new(failure.at, &failure.message) == *failure
         };
-        self.snapshots.len() <= RECORDED_MAX
-            && self.snapshots.iter().all(Snapshot::is_valid)
+        self.snapshots.len() + self.replaced.len() <= RECORDED_MAX
+            && self.snapshots.iter().chain(&self.replaced).all(Snapshot::is_valid)
             && self.failure.as_ref().is_none_or(is_sound)
     }
 }
@@ -138,6 +159,14 @@ impl SnapshotRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_record_keeps_the_snapshots_of_restores_out_of_the_list_that_older_peers_decode() {
+        let all = vec![Snapshot::new(1, 1, Origin::Restore), Snapshot::new(2, 2, Origin::Request)];
+        let record = SnapshotRecord::new(all.clone(), None);
+        assert_eq!(record.snapshots, all[1..]);
+        assert_eq!(record.all(), all);
+    }
 
     #[test]
     fn a_label_holds_everything_but_the_size() {

@@ -35,7 +35,7 @@ pub(in crate::brain) fn publish_snapshots(env: &mut Env, id: VolumeId, record: &
 pub(in crate::brain) fn forget_snapshots(env: &mut Env, id: VolumeId) {
     let Some((name, before)) = own(env, id).filter(|(_, record)| *record != SnapshotRecord::default()) else { return };
     env.write_and_apply(Kind::SNAPSHOTS, &id.hex(), None, Urgency::Now);
-    let snapshots = match before.snapshots.len() {
+    let snapshots = match before.all().len() {
         0 => return,
         1 => "1 snapshot".into(),
         count => format!("{count} snapshots"),
@@ -43,7 +43,7 @@ pub(in crate::brain) fn forget_snapshots(env: &mut Env, id: VolumeId) {
     note_volume(env, &name, &format!("had {snapshots} on this machine, now deleted with its data there"));
 }
 
-/// Why a move from this machine may not delete its volumes here. Only the snapshots from a schedule may go with them.
+/// Why a move from this machine may not delete its volumes here. Only the snapshots from requests must stay.
 pub(in crate::brain) fn snapshots_in_the_way(env: &Env, record: &VolumeMove) -> Option<String> {
     record.volumes.iter().find_map(|volume| {
         let snapshots = &env.state.index().volumes.snapshots.get(&(volume.id, env.cx.me()))?.snapshots;
