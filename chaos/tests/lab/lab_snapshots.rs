@@ -175,7 +175,8 @@ fn snapshots_follow_their_schedule_and_are_never_lost_unnoticed() {
     prints(other, "default", "files", &["test", "!", "-e", "/data/later"], "");
     assert_files_agree(other, "default");
     other.done(&["volume", "snapshot", "bank/data", "--delete", &id]).unwrap();
-    assert!(snapshots(other).iter().all(|row| row.origin == "schedule"));
+    let origins = snapshots(other).into_iter().map(|row| row.origin);
+    assert_eq!(origins.filter(|origin| origin != "schedule").collect::<Vec<_>>(), ["restore"]);
 
     let moved = run(other, &["volume", "move", "bank/data"]).ok().unwrap();
     assert!(moved.stderr.contains("warning: the move ends by deleting"), "{moved:?}");
