@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use rialto_chaos::netns::{Lab, can_mirror, run_within, until};
+use rialto_protocol::api::VolumeBackupRow;
 
 use super::servers::Servers;
 use super::{machines, restic, set_secret};
@@ -60,6 +61,14 @@ impl Databases<'_> {
         count.trim().parse().map_err(|_| "the sums differ, or there is no transaction".to_string())
     }
 
+    /// The ID of the backup that nobody has requested, if there is exactly one.
+    fn only_scheduled_backup(&self) -> Result<String, String> {
+        let listed = self.rialto(&["volume", "backups", "bank/data", "-o", "json"])?;
+        let mut rows: Vec<VolumeBackupRow> = serde_json::from_str(&listed).unwrap();
+        rows.retain(|row| !row.requested);
+        if let [only] = &rows[..] { Ok(only.id.clone()) } else { Err(listed) }
+    }
+
     /// Runs `work`, and returns the number of transactions before it and their rate meanwhile.
     fn measure(&self, work: impl FnOnce()) -> (u64, f64) {
         let (before, began) = (until("the load", PATIENCE, || self.transactions("bank")).unwrap().0, Instant::now());
@@ -103,7 +112,11 @@ fn back_up_under_load(volume: &str, program: Option<&Path>) {
         (&directory, &directory, ""),
         (&dumps, &dumps, ", dump: [pg_dump, postgres]"),
     ] {
-        databases.deploy("bank", &format!("backup: {{to: '{to}', secret: key, keep: 1, {SCHEDULE}{dump}}}, {volume}"));
+        let set_schedule = |schedule: &str| {
+            let backup = format!("backup: {{to: '{to}', secret: key, keep: 1, {schedule}{dump}}}");
+            databases.deploy("bank", &format!("{backup}, {volume}"));
+        };
+        set_schedule(SCHEDULE);
         let back_up = || {
             let saved = databases.rialto(&["volume", "backup", "bank/data", "--now", "-o", "json"])?;
             if saved.contains(&format!("{to}/default")) { Ok(()) } else { Err(saved) }
@@ -114,8 +127,6 @@ fn back_up_under_load(volume: &str, program: Option<&Path>) {
 
         let mut check = restic(outside, &format!("{readable}/default/bank/data"));
         run_within(Servers::with_keys(check.args(["check", "--read-data"])), PATIENCE).unwrap().ok().unwrap();
-        let listed = databases.rialto(&["volume", "backups", "bank/data"]).unwrap();
-        assert_eq!(listed.lines().count(), 2, "retention keeps one: {listed}");
         if dump.is_empty() {
             databases
                 .rialto(&["volume", "restore", "copy/data", "--from", "latest", "--from-volume", "bank/data"])
@@ -130,6 +141,11 @@ fn back_up_under_load(volume: &str, program: Option<&Path>) {
             assert!(source.wait().unwrap().success());
         }
         databases.verify(committed);
+
+        set_schedule("schedule: '*/20 * * * * *'");
+        let (first, _) = until("a scheduled backup", PATIENCE, || databases.only_scheduled_backup()).unwrap();
+        let replaced = || Some(databases.only_scheduled_backup()?).filter(|id| *id != first).ok_or("it remains".into());
+        until("retention to keep one", PATIENCE, replaced).unwrap();
     }
     assert!(load.try_wait().unwrap().is_none(), "the load has ended");
     load.kill().and_then(|()| load.wait()).unwrap();

@@ -58,6 +58,8 @@ fn a_failed_backup_is_explained_and_loses_nothing() {
 
     set_dump(machine, "echo first");
     back_up_until(machine, "default", "shop/data", |output| output.code == 0);
+    // The volume may have got its first backup by itself.
+    let stored = count(machine);
     for (script, message) in [
         ("echo half; echo no connection >&2; exit 3", "exited with code 3 (no connection)"),
         ("true", "printed nothing"),
@@ -91,7 +93,7 @@ fn a_failed_backup_is_explained_and_loses_nothing() {
     lab.machine_mut(0).start(&[]).unwrap();
     let machine = lab.machine(0);
     wait_for_output("the report", machine, &["status"], |output| output.stdout.contains("it was interrupted"));
-    assert_eq!(count(machine), 1);
+    assert_eq!(count(machine), stored);
     assert_eq!(machine.done(&["volume", "dump", "shop/data"]).unwrap().stdout, "first\n");
     let is_healed = || Some(machine.status().unwrap().warnings).filter(|all| all.concat().contains("backup"));
     until("the retry", 6 * TIMEOUT, || is_healed().map_or(Ok(()), |all| Err(all.concat()))).unwrap();
@@ -109,7 +111,7 @@ fn a_failed_backup_is_explained_and_loses_nothing() {
     fails_with(machine, "cannot reach sftp:");
     deploy(&lab, lab.folder().join("other").to_str().unwrap(), NEVER);
     fails_with(machine, "does not allow the directory");
-    assert_eq!(count(machine), 2, "the listing follows the last backup that was stored");
+    assert_eq!(count(machine), stored + 1, "the listing follows the last backup that was stored");
 
     // A whiteout hides restic on this machine.
     let hidden = target.join("hidden").display().to_string();
@@ -122,10 +124,12 @@ fn a_failed_backup_is_explained_and_loses_nothing() {
     assert!(machine.inside("umount").args(["--lazy", "/usr/bin"]).status().unwrap().success());
 
     deploy(&lab, to, "*/10 * * * * *");
-    until("two scheduled backups", 6 * TIMEOUT, || (count(machine) >= 4).then_some(()).ok_or("too few".into()))
-        .unwrap();
+    until("two scheduled backups", 6 * TIMEOUT, || {
+        (count(machine) >= stored + 3).then_some(()).ok_or("too few".into())
+    })
+    .unwrap();
     machine.done(&["rm", "--yes", "shop"]).unwrap();
     wait_for_output("the deletion", machine, &["volume", "rm", "shop/data"], |output| output.code == 0);
-    assert!(count(machine) >= 4);
+    assert!(count(machine) >= stored + 3);
     machine.ps_until("no task of restic", 2 * TIMEOUT, |rows| rows.iter().all(|row| row.state != "running")).unwrap();
 }

@@ -64,9 +64,12 @@ fn removing_the_task_of_restic_ends_a_backup_whose_dump_hangs() {
     lab.found().unwrap();
     let machine = lab.machine(0);
     set_secret(&lab, "default", &format!("RESTIC_PASSWORD={PASSWORD}\n"));
-    let dump = "dump: [sh, -c, 'echo rows; if mkdir /data/first; then exec sleep 3600; fi'], secret:";
+    let dump = "dump: [sh, -c, 'echo rows; if mv /data/hang /data/first; then exec sleep 3600; fi'], secret:";
     let file = app_file(&lab, "shop", &APP.replace("secret:", dump).replace("TARGET", target.to_str().unwrap()));
     machine.done(&["deploy", "--app", "shop", "-f", file.to_str().unwrap()]).unwrap();
+    // After this one, the volume gets no backup by itself.
+    back_up_until(machine, "default", "shop/data", |output| output.code == 0);
+    machine.done(&["exec", "shop.db", "--", "touch", "/data/hang"]).unwrap();
     let mut first = machine.cli_command(&["volume", "backup", "shop/data", "--now"]).spawn().unwrap();
     wait_for_output("the dump", machine, &["exec", "shop.db", "--", "ls", "/data/first"], |output| output.code == 0);
 
