@@ -156,14 +156,17 @@ fn backups_outlive_their_machine_and_a_recovery_outlives_its_faults() {
     assert!(lab.machine(other).status().unwrap().warnings.concat().contains("the backup of the cluster fails"));
     fs::rename(&aside, &repository).unwrap();
 
-    // The schedule takes further backups by itself, and the retention removes the first.
+    // The schedule takes further backups by itself, and the retention removes the first of those.
     slowly(lab.machine(other), PASSPHRASE, &[&enable[..], &["--schedule", "*/20 * * * * *"]].concat()).ok().unwrap();
     let requested = state(lab.machine(other)).last.unwrap().id;
     let is_newer = |last: Option<String>| last.filter(|id| *id != requested).ok_or("no newer backup".to_string());
-    until("a scheduled backup", BACKING_UP, || is_newer(state(lab.machine(other)).last.map(|last| last.id))).unwrap();
+    let scheduled = || is_newer(state(lab.machine(other)).last.map(|last| last.id));
+    let (scheduled, _) = until("a scheduled backup", BACKING_UP, scheduled).unwrap();
+    let is_gone = || (!backups_at(&target).contains(&scheduled)).then_some(()).ok_or("it remains".to_string());
+    until("its deletion", BACKING_UP, is_gone).unwrap();
     slowly(lab.machine(other), PASSPHRASE, &enable).ok().unwrap();
     let kept = backups_at(&target);
-    assert!(kept.len() == 2 && !kept.contains(&first.id), "{kept:?}");
+    assert!(kept.len() == 6 && kept.contains(&first.id), "four requested and two scheduled ones: {kept:?}");
 
     let fresh = lab.machine_mut(3);
     fresh.spawn_with_variables(&["--restore", &target], &[(BACKUP_PASSPHRASE_VARIABLE, "wrong")]).unwrap();
@@ -184,9 +187,35 @@ fn backups_outlive_their_machine_and_a_recovery_outlives_its_faults() {
     // The new cluster continues with the old passphrase, and leaves the backups of the lost one.
     (0..3).for_each(|_| drop(slowly(lab.machine(3), "", &["backups", "now"]).ok().unwrap()));
     let all = backups_at(&target);
-    assert!(all.len() == 4 && kept.iter().all(|id| all.contains(id)), "{all:?}");
+    assert!(all.len() == kept.len() + 3 && kept.iter().all(|id| all.contains(id)), "{all:?}");
     lab.machine(3).done(&["backups", "disable"]).unwrap();
     assert_eq!(state(lab.machine(3)).policy, None);
+}
+
+#[test]
+fn a_trial_restore_of_an_earlier_backup_has_the_data_of_that_time_and_keeps_its_backups_apart() {
+    let Some((mut lab, target)) = cluster_with_target(1) else { return };
+    deploy_book(&lab, &target, 0);
+    let rialto = |machine: &Machine, line: &str| slowly(machine, PASSPHRASE, &line.split(' ').collect::<Vec<_>>());
+    rialto(lab.machine(0), &format!("backups enable {target}")).ok().unwrap();
+    let earlier = state(lab.machine(0)).last.unwrap().id;
+    exec(lab.machine(0), "book.db.1", "echo later > /srv/entries");
+    rialto(lab.machine(0), "volume backup book/data --now").ok().unwrap();
+
+    lab.machine_mut(1).set_flags(&["--allow", &format!("bind={target}/*")]);
+    restore(lab.machine_mut(1), &format!("{target}#{earlier}"), "");
+    let (original, trial) = (lab.machine(0), lab.machine(1));
+    assert_book_is_back(trial);
+    exec(trial, "book.db.1", "echo trial > /srv/entries");
+    rialto(trial, "volume backup book/data --now").ok().unwrap();
+
+    assert!(rialto(original, "volume backups book/data").stdout.contains("of another cluster"));
+    original.done(&["stop", "book"]).unwrap();
+    let restored = rialto(original, "volume restore book/data --from latest").ok().unwrap();
+    assert!(restored.stderr.contains("from another cluster"), "{restored:?}");
+    original.done(&["start", "book"]).unwrap();
+    let read = ["exec", "book.db.1", "--", "cat", "/srv/entries"];
+    wait_for_output("the original's entries", original, &read, |output| output.stdout == "later\n");
 }
 
 #[test]

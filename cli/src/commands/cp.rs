@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 
 use crate::args::Cp;
 use crate::exit::{self, Exit, Failure};
+use crate::output::{one_line, report};
 
 /// The prefix of extended attributes in PAX headers, as GNU tar writes them.
 pub(super) const ATTRIBUTE: &str = "SCHILY.xattr.";
@@ -89,6 +90,7 @@ pub(super) async fn receive<F: Future<Output = io::Result<()>>>(
     loop {
         match reader.hear().await? {
             Some(Frame::Output(bytes)) => put(bytes).await?,
+            Some(Frame::ErrorOutput(note)) => report(one_line(String::from_utf8_lossy(&note).trim_end())),
             Some(Frame::Ended(_)) => return Ok(()),
             Some(Frame::Failed(failed)) => return Err(Failure::new(exit::of_code(failed.code), failed.message)),
             Some(_) => {}

@@ -70,12 +70,15 @@ fn progress(step: &str, bytes: u64, total_bytes: u64) -> String {
 pub async fn list(client: &Client, out: Output, name: &str) -> Result<(), Failure> {
     let answer = client.volume_backups(name).await?;
     let (repository, backups) = (&answer.data.repository, &answer.data.backups);
+    if let Some(warning) = &answer.data.warning {
+        report(format!("warning: {}", one_line(warning)));
+    }
     if backups.is_empty() {
         report(format!("no backups in {repository} yet; take one with `rialto volume backup {name} --now`"));
         return out.data(backups, String::new);
     }
     report(format!("repository {repository}"));
-    let newest = backups.last().and_then(|backup| backup.volume_id.as_ref());
+    let newest = backups.iter().rfind(|backup| !backup.of_other_cluster).and_then(|backup| backup.volume_id.as_ref());
     let row = |backup: &VolumeBackupRow| {
         vec![
             backup.id.clone(),
@@ -83,7 +86,13 @@ pub async fn list(client: &Client, out: Output, name: &str) -> Result<(), Failur
             human::age(&backup.taken_at, answer.as_of).unwrap_or_default(),
             if backup.dump { "dump" } else { "files" }.into(),
             backup.bytes.map(human::bytes).unwrap_or_default(),
-            if backup.volume_id.as_ref() == newest { "" } else { "of an earlier volume" }.into(),
+            match backup {
+                _ if backup.of_other_cluster => "of another cluster",
+                _ if backup.volume_id.as_ref() != newest => "of an earlier volume",
+                _ if backup.requested => "requested",
+                _ => "",
+            }
+            .into(),
         ]
     };
     let header = ["ID", "TAKEN", "AGE", "CONTENT", "SIZE", "NOTE"];
@@ -110,9 +119,25 @@ pub fn summary(backup: &VolumeBackupStatus) -> String {
     if states.is_empty() { age } else { format!("{age} ({})", states.join(", ")) }
 }
 
+/// Orders backups by how much they need attention, the worst first.
+pub fn worst_first(backups: &[VolumeBackupStatus]) -> Vec<&VolumeBackupStatus> {
+    let mut sorted: Vec<_> = backups.iter().collect();
+    sorted.sort_by_key(|backup| (!backup.failed, !backup.overdue, backup.age_ms.is_some()));
+    sorted
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_volume_without_a_backup_comes_after_the_failures_and_before_the_others() {
+        let mut backups = vec![VolumeBackupStatus::default(); 3];
+        backups[0].age_ms = Some(0);
+        backups[2].age_ms = Some(0);
+        backups[2].failed = true;
+        assert_eq!(worst_first(&backups), [&backups[2], &backups[1], &backups[0]]);
+    }
 
     #[test]
     fn a_summary_has_the_age_and_each_problem() {

@@ -85,10 +85,11 @@ impl Host for Api {
     fn store_cluster<'a>(
         &'a self,
         restic: &'a Restic,
+        tags: &'a str,
         passphrase: String,
         with_images: bool,
     ) -> Answer<'a, (Saved, BTreeSet<String>)> {
-        Box::pin(contents::store(self, restic, passphrase, with_images))
+        Box::pin(contents::store(self, restic, tags, passphrase, with_images))
     }
 
     fn recover_volume<'a>(

@@ -112,6 +112,7 @@ pub trait Host: Send + Sync + 'static {
     fn store_cluster<'a>(
         &'a self,
         restic: &'a Restic,
+        tags: &'a str,
         passphrase: String,
         with_images: bool,
     ) -> Answer<'a, (Saved, BTreeSet<String>)>;

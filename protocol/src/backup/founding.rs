@@ -22,6 +22,8 @@ use crate::model::floating::{Listing, address_fault};
 use crate::model::machine_pool::{Pool, PoolSpec};
 use crate::model::route::SettingsRecord;
 use crate::model::secret::{Seal, Secret};
+use crate::model::setting::{self, Entry, Topic};
+use crate::steward::repository::Ancestors;
 use crate::wire::PROTOCOL_SAFETY;
 
 /// Maximum number of outcomes in one change.
@@ -49,13 +51,16 @@ pub struct Founding {
     /// How often each change ID has been written.
     change_ids: BTreeMap<String, u32>,
     target: Option<String>,
+    /// The cluster that took the backup, and the time to which its volumes return.
+    parent: Option<(ClusterId, Option<u64>)>,
 }
 
 impl Founding {
     /// Starts the ledger of the cluster that `founder` creates with `nonce`. `wall` is the current time, in ms since
     /// the Unix epoch.
     pub fn new(founder: PeerId, nonce: [u8; 16], wall: u64) -> Self {
-        let mut founding = Self { founder, wall, records: Vec::new(), change_ids: BTreeMap::new(), target: None };
+        let mut founding =
+            Self { founder, wall, records: Vec::new(), change_ids: BTreeMap::new(), target: None, parent: None };
         let cluster = ClusterId::of_founder(&founder, &nonce);
         let admission = Admission { peer: founder, cluster, invitation: None, nonce: Some(nonce), at: wall };
         founding.write(Kind::ADMISSION, &founder.hex(), encode(&admission));
@@ -66,6 +71,12 @@ impl Founding {
     /// for there too. Call it before [`Founding::add_backup`].
     pub fn set_target(&mut self, target: &Target) {
         self.target = Some(target.to_string());
+    }
+
+    /// Names the cluster that took the backup, so that the new one can tell its backups of volumes from those of
+    /// others. It recovers none from after `until`. Call it before [`Founding::add_backup`].
+    pub fn set_parent(&mut self, cluster: ClusterId, until: Option<u64>) {
+        self.parent = Some((cluster, until));
     }
 
     /// Adds secrets and the key that encrypts them.
@@ -110,7 +121,7 @@ impl Founding {
                 build!(Pool { spec: build!(PoolSpec { paused: true, ..spec.clone() }), version: 1, ..Pool::default() });
             self.write(Kind::POOL, &spec.name, encode(&pool));
         }
-        for (key, entry) in &backup.settings {
+        for (key, entry) in &self.with_ancestors(backup.settings.clone()) {
             check(Kind::SETTING, key, (!entry.is_valid()).then(|| "the value is too large".to_string()))?;
             self.write(Kind::SETTING, key, encode(entry));
         }
@@ -144,6 +155,15 @@ impl Founding {
     /// Returns the records as frames for the founder to sign and store.
     pub fn into_drafts(self) -> Vec<Draft> {
         Draft::cut(self.founder, 0, self.records)
+    }
+
+    fn with_ancestors(&self, mut settings: BTreeMap<String, Entry>) -> BTreeMap<String, Entry> {
+        let Some((parent, until)) = self.parent else { return settings };
+        let entry = settings.entry(setting::key(Ancestors::NAME, setting::CLUSTER, "")).or_default();
+        let earlier = entry.value.as_ref().and_then(|value| decode::<Ancestors>(value).ok()).unwrap_or_default();
+        let value = Some(encode(&earlier.with_parent(parent, until)));
+        *entry = Entry { version: 1, at: self.wall, value, ..Entry::default() };
+        settings
     }
 
     fn add_app(&mut self, app: &AppBackup) -> Result<(), RestoreError> {

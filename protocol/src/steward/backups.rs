@@ -12,6 +12,8 @@ use crate::model::backup_record::{BackupRecord, Outcome};
 const MINUTE_MS: u64 = 60_000;
 /// The pause before each retry of a failed run. Together they outlast the lock of a restic that died elsewhere.
 const RETRY_PAUSES_MS: [u64; 3] = [MINUTE_MS, 5 * MINUTE_MS, 25 * MINUTE_MS];
+/// The age at which a new volume gets its first backup. Its tasks may start and fill it meanwhile.
+const SETTLE_MS: u64 = 10_000;
 /// A backup is overdue this long after its scheduled time, in addition to the duration of the last one.
 const GRACE_MS: u64 = 60 * MINUTE_MS;
 /// How long a running attempt keeps a backup from being overdue.
@@ -25,8 +27,10 @@ const PREDECESSORS_MS: u64 = 30 * 24 * 60 * MINUTE_MS;
 pub(crate) struct Timing<'a> {
     pub cron: &'a str,
     pub to: &'a str,
-    /// The volume's creation time. A new volume waits for its first scheduled time.
+    /// The volume's creation time.
     pub made_at: u64,
+    /// Whether a backup can succeed now. Otherwise the first one waits for its scheduled time at most.
+    pub is_ready: bool,
     pub record: Option<&'a BackupRecord>,
     pub now: u64,
 }
@@ -39,11 +43,14 @@ pub(crate) struct Next {
 }
 
 impl Timing<'_> {
-    /// One attempt covers all missed times. A new target is tried at once.
+    /// One attempt covers all missed times. The first backup and a new target are tried at once. A volume that
+    /// succeeds one with backups waits for its schedule, because it may be empty by mistake.
     pub fn next(&self) -> Option<Next> {
         let Some(record) = self.record.filter(|record| record.started_at.saturating_add(LATE_MS) >= self.made_at)
         else {
-            return Some(Next { at: next_run(self.cron, self.made_at, self.now)?, is_retry: false });
+            let first = (self.is_ready && !self.has_succeeded()).then(|| self.made_at.saturating_add(SETTLE_MS));
+            let at = first.into_iter().chain(next_run(self.cron, self.made_at, self.now)).min()?;
+            return Some(Next { at, is_retry: false });
         };
         if record.to != self.to {
             return Some(Next { at: self.now, is_retry: false });
@@ -55,6 +62,15 @@ impl Timing<'_> {
             Some(at) if at.max(self.now) < scheduled => Next { at, is_retry: true },
             _ => Next { at: scheduled, is_retry: false },
         })
+    }
+
+    fn has_succeeded(&self) -> bool {
+        self.record.is_some_and(|record| record.success.is_some())
+    }
+
+    /// Whether a backup now would be the first, and come before the volume's first scheduled time.
+    pub fn is_early(&self) -> bool {
+        !self.has_succeeded() && next_run(self.cron, self.made_at, self.now).is_none_or(|at| self.now < at)
     }
 
     /// Whether a scheduled backup should exist by now and does not. `is_holder_up` tells whether a running attempt can
@@ -87,7 +103,7 @@ mod tests {
     const DAY: u64 = 24 * HOUR;
 
     fn timing(record: Option<&BackupRecord>, now: u64) -> Timing<'_> {
-        Timing { cron: "@daily", to: "/b", made_at: HOUR, record, now }
+        Timing { cron: "@daily", to: "/b", made_at: HOUR, is_ready: false, record, now }
     }
 
     /// Notes an attempt that takes a second.
@@ -96,6 +112,14 @@ mod tests {
         let end =
             if succeeds { BackupEvent::Succeeded(StoredBackup::default()) } else { BackupEvent::Failed("x".into()) };
         record.note(end, "m1".into(), at + 1_000);
+    }
+
+    #[test]
+    fn the_first_backup_is_due_as_soon_as_it_can_succeed() {
+        let ready = Timing { is_ready: true, ..timing(None, 2 * HOUR) };
+        assert_eq!(ready.next(), Some(Next { at: HOUR + SETTLE_MS, is_retry: false }));
+        assert!(ready.is_early() && !Timing { now: DAY, ..ready }.is_early());
+        assert_eq!(timing(None, 2 * HOUR).next().unwrap().at, DAY);
     }
 
     #[test]
@@ -114,13 +138,13 @@ mod tests {
     }
 
     #[test]
-    fn missed_times_and_a_new_target_are_due_but_a_new_volume_is_not() {
+    fn missed_times_and_a_new_target_are_due_but_a_re_created_volume_is_not() {
         let mut record = BackupRecord::default();
         attempt(&mut record, Next { at: DAY, is_retry: false }, true);
         let at = |timing: Timing<'_>| timing.next().unwrap().at;
         assert_eq!(at(timing(Some(&record), 9 * DAY)), 2 * DAY);
         assert_eq!(at(Timing { to: "/other", ..timing(Some(&record), DAY + HOUR) }), DAY + HOUR);
-        let successor = Timing { made_at: 9 * DAY + HOUR, ..timing(Some(&record), 9 * DAY + 2 * HOUR) };
+        let successor = Timing { made_at: 9 * DAY + HOUR, is_ready: true, ..timing(Some(&record), 9 * DAY + 2 * HOUR) };
         assert_eq!(at(successor), 10 * DAY);
         assert!(successor.spares_predecessors() && !Timing { now: 40 * DAY, ..successor }.spares_predecessors());
 

@@ -9,6 +9,7 @@
 //! - [`cron`] and [`mod@array`]: schedules and job arrays. `overlap`: requested runs of a schedule.
 //!   `last_run`: the result of a schedule's latest run.
 //! - `backups`: when the backup of a volume is due, retried or overdue.
+//! - [`repository`]: which backup is the latest, which ones go, and what a check reads.
 //! - `certificates`: the time, the challenge and the machine of the next order for a certificate.
 //! - `cluster_backup`: the time and the machine of the cluster's next backup.
 //! - [`floating`]: when a machine takes, keeps or gives up a floating address.
@@ -32,6 +33,7 @@ pub(crate) mod ordered;
 pub(crate) mod overlap;
 pub(crate) mod readiness;
 pub mod reconcile;
+pub mod repository;
 pub(crate) mod resize;
 pub mod rollout;
 mod rounds;

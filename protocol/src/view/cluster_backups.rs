@@ -13,6 +13,7 @@ use crate::model::container::unallowed;
 use crate::model::images::tag_of;
 use crate::model::shipped::{digest_in, is_shipped};
 use crate::steward::cluster_backup::History;
+use crate::steward::repository::Check;
 use crate::wire::PROTOCOL_POOL;
 
 /// This machine's turn to back up the cluster.
@@ -22,6 +23,9 @@ pub struct BackupTurn {
     pub policy: ClusterBackupPolicy,
     /// The time until the backup is due, in ms.
     pub delay_ms: u64,
+    /// Whether a user has asked for it.
+    pub is_requested: bool,
+    pub check: Check,
 }
 
 /// An image, or a version of shipped content, that may exist nowhere outside the cluster.
@@ -71,7 +75,11 @@ impl View<'_> {
         if !self.brain.env.acts_as(runner, self.now.ms) || history.running_on(|peer| self.is_up_now(peer)).is_some() {
             return None;
         }
+        let last = history.last_success().map(|(_, success)| &success.saved);
+        let has_trouble = !history.failures().is_empty() || last.is_some_and(|last| last.warning.is_some());
         Some(BackupTurn {
+            is_requested: history.is_requested(),
+            check: Check::after(last.map(|last| last.checked).unwrap_or_default(), has_trouble, self.cluster_time()),
             policy: history.policy.clone(),
             delay_ms: history.due()?.saturating_sub(self.cluster_time()),
         })

@@ -15,12 +15,16 @@ use crate::model::container::unallowed;
 use crate::model::format::time;
 use crate::model::namespace::{cli_for, qualify, unqualify};
 use crate::model::protection::{BackupPolicy, Retention};
+use crate::model::setting::CLUSTER;
 use crate::model::{ClaimState, Executor, Machine, TaskSpec, Volume};
 use crate::steward::backups::Timing;
+use crate::steward::repository::{Ancestors, Check, Lineage};
 use crate::wire::PROTOCOL_POOL;
 
 /// The most warnings about backups in a status.
 const WARNINGS_MAX: usize = 20;
+/// The most repositories of other volumes that show whether a target is mounted.
+const NEIGHBOURS_MAX: usize = 8;
 /// A backup task that has not started after this time, in ms, has lost the peer that wanted it.
 const ABANDONED_MS: u64 = 600_000;
 const NO_TARGET: &str =
@@ -59,6 +63,11 @@ pub struct BackupJob {
     pub is_retry: bool,
     /// Whether the ledger has an attempt without an end. If none runs here, it was interrupted.
     pub is_unfinished: bool,
+    /// Whether it would be the first backup, before the volume's first scheduled time.
+    pub is_early: bool,
+    /// Whether a backup is stored at this target, so that its repository must exist.
+    pub has_repository: bool,
+    pub check: Check,
     app: Option<AppId>,
 }
 
@@ -104,7 +113,7 @@ impl View<'_> {
 
     fn backup_timing<'a>(&'a self, volume: &Volume, settings: &'a Settings) -> Timing<'a> {
         let (record, now) = (self.backup_record(&volume.name), self.cluster_time());
-        Timing { cron: &settings.cron, to: &settings.policy.to, made_at: volume.made_at, record, now }
+        Timing { cron: &settings.cron, to: &settings.policy.to, made_at: volume.made_at, is_ready: true, record, now }
     }
 
     /// The namespaces in which a volume may have backups.
@@ -160,8 +169,13 @@ impl View<'_> {
         let held = volumes::holder(env, stored).filter(|(holder, _)| *holder == self.brain.me());
         let (_, volume) = held.ok_or("it is on another machine now")?;
         self.snapshot_obstacle(volume).map_or(Ok(()), Err)?;
-        let timing = self.backup_timing(volume, &settings);
+        let mut timing = self.backup_timing(volume, &settings);
+        timing.is_ready = timing.is_early() && self.is_ready_for_backup(volume, &settings);
         let next = timing.next();
+        let success = timing.record.and_then(|record| record.success.as_ref());
+        let last = success.map(|success| &success.stored).filter(|last| last.to == target.to_string());
+        let has_trouble = timing.record.is_some_and(|record| record.outcome.is_failing())
+            || last.is_some_and(|last| last.warning.is_some());
         Ok(BackupJob {
             volume: volume.clone(),
             target,
@@ -172,8 +186,42 @@ impl View<'_> {
             due_in_ms: next.map_or(u64::MAX, |next| next.at.saturating_sub(timing.now)),
             is_retry: next.is_some_and(|next| next.is_retry),
             is_unfinished: timing.record.is_some_and(|record| record.outcome.is_running()),
+            is_early: timing.is_early(),
+            has_repository: last.is_some(),
+            check: Check::after(last.map(|last| last.checked).unwrap_or_default(), has_trouble, timing.now),
             app: settings.app.clone(),
         })
+    }
+
+    /// Whether the settings allow a backup of a volume of this machine, and its tasks have finished starting.
+    fn is_ready_for_backup(&self, volume: &Volume, settings: &Settings) -> bool {
+        let uses = |spec: &TaskSpec| spec.volumes.values().any(|id| *id == volume.id);
+        let claims = self.brain.bidder().claims.values().filter(|mine| mine.spec.as_deref().is_some_and(uses));
+        let serving: Vec<bool> =
+            claims.map(|mine| mine.claim.state == ClaimState::Running && mine.claim.health.serves()).collect();
+        let lacks_task = serving.is_empty() && !settings.policy.dump.is_empty();
+        !lacks_task
+            && !serving.contains(&false)
+            && self.backup_obstacle(&volume.name, settings, &self.brain.me()).is_none()
+    }
+
+    /// Some repositories that the other volumes of a job's namespace have at its target.
+    pub fn neighbouring_repositories(&self, job: &BackupJob) -> Vec<Target> {
+        let namespace = unqualify(&job.volume.name).0;
+        let to = job.target.to_string();
+        let records = self.brain.index().volumes.backups.iter().filter(|record| {
+            unqualify(&record.name).0 == namespace
+                && record.success.as_ref().is_some_and(|success| success.stored.to == to)
+                && volumes::holder(&self.brain.env, &record.name).is_some()
+        });
+        records.take(NEIGHBOURS_MAX).map(|record| job.target.of_volume(&record.name)).collect()
+    }
+
+    /// Tells whose backups those in the repository of the volume with this stored name are.
+    pub fn backup_lineage(&self, stored: &str) -> Lineage {
+        let ancestors = self.setting::<Ancestors>(CLUSTER, "").map(|setting| setting.value).unwrap_or_default();
+        let volume = volumes::holder(&self.brain.env, stored).map(|(_, volume)| volume.id);
+        Lineage { cluster: self.cluster_id(), ancestors, volume }
     }
 
     /// The running tasks in which a job's `dump` may run, writers first. They belong to the app that set the command,
@@ -215,6 +263,7 @@ impl View<'_> {
             volume: name.into(),
             succeeded_at: success.map(|success| rfc3339(success.started_at)),
             age_ms: success.map(|success| self.cluster_time().saturating_sub(success.started_at)),
+            checked_at: success.and_then(|success| success.stored.checked.last_at()).map(rfc3339),
             failed_at: current.or(failure).and_then(|(at, _)| at).map(rfc3339),
             error: current.or(failure).map(|(_, message)| message.into()),
             next_at: timing.and_then(|timing| timing.next()).map(|next| rfc3339(next.at)),

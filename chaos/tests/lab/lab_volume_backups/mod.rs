@@ -2,6 +2,7 @@
 
 mod databases;
 mod faults;
+mod repositories;
 mod reserved;
 pub mod servers;
 

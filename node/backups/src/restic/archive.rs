@@ -3,7 +3,8 @@
 //! `restic dump` puts every entry below `data`, the directory that was backed up. That entry has the volume's own owner
 //! and mode. Each path gets a prefix of the same length instead, so no size in the archive changes.
 
-use super::error::Error;
+use super::contents::Contents;
+use super::error::{Cause, Error};
 
 const OLD_ROOT: &[u8] = b"data";
 const NEW_ROOT: &[u8] = b"././";
@@ -26,6 +27,7 @@ pub struct VolumeArchive {
     content_left: u64,
     /// The size of the next entry, if an extension has set it.
     next_size: Option<u64>,
+    seen: Contents,
 }
 
 impl VolumeArchive {
@@ -57,6 +59,20 @@ impl VolumeArchive {
         Ok(output)
     }
 
+    /// Checks that the archive so far is all that restic lists for the backup.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an entry is missing or incomplete.
+    pub fn verify(&self, listed: Contents) -> Result<(), Error> {
+        if self.seen == listed && self.content_left == 0 && self.held.is_empty() {
+            return Ok(());
+        }
+        let seen = self.seen;
+        let message = format!("the backup is damaged: it lists {listed}, but restic read {seen}; choose another one");
+        Err(Error { cause: Cause::Damaged, message })
+    }
+
     /// The number of bytes that the header and its extension still lack.
     fn missing(&self) -> Result<u64, Error> {
         let extension = match self.held.get(..BLOCK) {
@@ -77,6 +93,9 @@ impl VolumeArchive {
             kind => {
                 let size = if kind == b'K' { None } else { self.next_size.take() }.or_else(|| size(header))?;
                 self.content_left = size.checked_next_multiple_of(BLOCK as u64)?;
+                if kind != b'K' {
+                    self.seen.add(size);
+                }
                 let start = if header[MAGIC] == *b"ustar\0" && header[PREFIX] != 0 { PREFIX } else { 0 };
                 replace_root(&mut header[start..]);
                 header[CHECKSUM].fill(b' ');

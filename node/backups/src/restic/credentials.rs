@@ -19,6 +19,9 @@ const CA_CERTIFICATE: &str = "CA_CERTIFICATE";
 const VARIABLES: [&str; 5] = [PASSWORD, ACCESS_KEY, SECRET_KEY, SESSION_TOKEN, "AWS_DEFAULT_REGION"];
 /// The names that become files.
 const FILES: [&str; 3] = [SSH_KEY, KNOWN_HOSTS, CA_CERTIFICATE];
+/// The names that become options for S3, each with restic's name for it.
+const S3_OPTIONS: [(&str, &str); 2] =
+    [("S3_BUCKET_LOOKUP", "s3.bucket-lookup"), ("S3_LIST_OBJECTS_V1", "s3.list-objects-v1")];
 /// The maximum size of a variable, in bytes.
 const VARIABLE_BYTES_MAX: usize = 4 << 10;
 
@@ -74,6 +77,11 @@ impl Credentials {
         VARIABLES.iter().filter_map(|name| Some((name.to_string(), self.0.get(name)?.clone()))).collect()
     }
 
+    /// The arguments of `--option` for an S3 target.
+    pub(super) fn s3_options(&self) -> Vec<String> {
+        S3_OPTIONS.iter().filter_map(|(name, option)| Some(format!("{option}={}", self.0.get(name)?))).collect()
+    }
+
     /// The private key and the known hosts.
     pub(super) fn ssh(&self) -> Option<(&str, &str)> {
         Some((self.0.get(SSH_KEY)?.trim(), self.0.get(KNOWN_HOSTS)?.trim()))
@@ -92,7 +100,7 @@ impl Credentials {
 /// Parses the entry at the start of `text`. Returns its name, its value and the rest of the text.
 fn entry(text: &str) -> Result<(&'static str, &str, &str), String> {
     let text = text.strip_prefix("export ").unwrap_or(text);
-    let names = || VARIABLES.into_iter().chain(FILES);
+    let names = || VARIABLES.into_iter().chain(FILES).chain(S3_OPTIONS.map(|(name, _)| name));
     let unknown = || format!("no NAME=VALUE with one of the names {}", names().collect::<Vec<_>>().join(", "));
     let named = names().find_map(|name| Some((name, text.strip_prefix(name)?.strip_prefix('=')?)));
     let (name, text) = named.ok_or_else(unknown)?;
@@ -103,7 +111,10 @@ fn entry(text: &str) -> Result<(&'static str, &str, &str), String> {
         }
         _ => (line(text).0.trim(), line(text).1),
     };
-    if VARIABLES.contains(&name) && value.len() > VARIABLE_BYTES_MAX {
+    if S3_OPTIONS.iter().any(|(own, _)| *own == name) && !value.bytes().all(|byte| byte.is_ascii_lowercase()) {
+        return Err("an option that is not one word in lower case".into());
+    }
+    if !FILES.contains(&name) && value.len() > VARIABLE_BYTES_MAX {
         return Err(format!("a value of more than {VARIABLE_BYTES_MAX} bytes"));
     }
     Ok((name, value, rest))
@@ -125,6 +136,13 @@ mod tests {
     fn fault(secret: &str, target: &str) -> Option<String> {
         let checked = Credentials::parse(secret.as_bytes()).and_then(|all| all.check(&Target::parse(target).unwrap()));
         checked.err().map(|error| error.message)
+    }
+
+    #[test]
+    fn an_option_for_s3_is_one_word() {
+        let options = Credentials::parse(b"S3_BUCKET_LOOKUP=dns\nS3_LIST_OBJECTS_V1=true").unwrap().s3_options();
+        assert_eq!(options, ["s3.bucket-lookup=dns", "s3.list-objects-v1=true"]);
+        assert!(Credentials::parse(b"S3_BUCKET_LOOKUP=dns,sftp.command=x").is_err());
     }
 
     #[test]

@@ -26,6 +26,8 @@ pub enum Cause {
     NoRepository,
     Locked,
     Other,
+    /// A file of the repository is missing or has changed.
+    Damaged,
 }
 
 /// A failure. Its message names the subject, the cause and the next step, and contains no secret.
@@ -44,8 +46,11 @@ impl Error {
     }
 }
 
+/// How `restic check` reports a file of data that is gone.
+const MISSING_PACK: &str = ": does not exist";
+
 /// The phrases of restic, ssh and the servers, in lower case. An earlier row wins.
-const PHRASES: [(Cause, &[&str]); 8] = [
+const PHRASES: [(Cause, &[&str]); 9] = [
     (
         Cause::NotInstalled,
         &["restic: not found", "restic: command not found", "ssh: not found", "ssh: command not found"],
@@ -77,6 +82,10 @@ const PHRASES: [(Cause, &[&str]); 8] = [
         ],
     ),
     (Cause::Locked, &["repository is already locked"]),
+    (
+        Cause::Damaged,
+        &[MISSING_PACK, "ciphertext verification failed", "invalid data returned", "repository contains errors"],
+    ),
     (Cause::NoRepository, &["does not exist", "no such file or directory", "key not found"]),
 ];
 
@@ -111,6 +120,10 @@ impl ErrorLog {
             if line.is_empty() || line == context.repository || line.starts_with("Is there a repository at") {
                 continue;
             }
+            // An old restic follows an error with a stack trace, which would displace it.
+            if line.starts_with("github.com/") || line.starts_with("runtime") || line.starts_with("main.") {
+                continue;
+            }
             if let Some(code) = line.strip_prefix("exited ").and_then(|code| code.parse().ok()) {
                 self.exit_code = Some(code);
                 continue;
@@ -128,9 +141,15 @@ impl ErrorLog {
         self.lines.iter().position(|own| own == line).and_then(|at| self.lines.remove(at)).is_some()
     }
 
+    /// The first line with this phrase.
+    pub fn find(&self, phrase: &str) -> Option<&str> {
+        self.lines.iter().map(String::as_str).find(|line| line.contains(phrase))
+    }
+
     /// Whether retries cannot succeed without a user.
     pub fn is_hopeless(&self, context: &Context) -> bool {
         matches!(self.diagnosis(&context.repository), Some((Cause::Full | Cause::Denied, _)))
+            || self.find(MISSING_PACK).is_some()
     }
 
     /// The cause, and the line that shows it. A word in the name of the repository is no evidence.
@@ -141,7 +160,10 @@ impl ErrorLog {
                 let is_relevant = *cause != Cause::NoRepository || line.contains("unable to open config file");
                 is_relevant && phrases.iter().any(|phrase| line.contains(phrase))
             };
-            Some((*cause, self.lines.iter().rfind(shows)?.as_str()))
+            // The last line about damage only says that there was some.
+            let line =
+                if *cause == Cause::Damaged { self.lines.iter().find(shows) } else { self.lines.iter().rfind(shows) };
+            Some((*cause, line?.as_str()))
         })
     }
 
@@ -173,7 +195,10 @@ impl ErrorLog {
             Cause::Locked => format!(
                 "another process has locked {repository} ({line}); the lock of a dead one expires after 30 minutes"
             ),
-            _ if code == Some(3) => format!("restic cannot read every file: {line}"),
+            Cause::Damaged => format!(
+                "{repository} is damaged ({line}); repair it as restic's manual describes, or choose another target"
+            ),
+            _ if code == Some(3) => format!("restic skipped a file: {line}"),
             _ if code == Some(137) => "restic was killed; check the memory limit of the namespace".into(),
             _ => format!("restic failed on {repository}: {line}"),
         };
@@ -234,6 +259,8 @@ mod tests {
             ("subprocess sh: Host key verification failed.\nFatal: connection lost", Cause::UnknownHostKey),
             ("Fatal: unable to save snapshot: write /repository/data/1: no space left on device", Cause::Full),
             ("unable to create lock in backend: repository is already locked by PID 9", Cause::Locked),
+            ("pack 29338f1f: does not exist\nFatal: repository contains errors", Cause::Damaged),
+            ("Load(<data/1>) returned error: connection reset\nFatal: repository contains errors", Cause::Unreachable),
             ("Fatal: open /repository/data/1: no such file or directory", Cause::Other),
         ] {
             assert_eq!(error(&format!("{output}{asked}"), 1).cause, cause, "{output}");

@@ -13,6 +13,8 @@
 //! | `error` | Turns restic's error output into a cause and a remedy |
 //! | `upload` | Stores a stream, but only if it is complete |
 //! | `archive` | Turns a backup of files into the archive of a volume |
+//! | `contents` | Counts the entries of a backup, which its archive must have |
+//! | `upkeep` | Checks a repository, and deletes backups |
 //!
 //! # Invariants
 //!
@@ -20,6 +22,7 @@
 //!   runs it as a child of the daemon, to read.
 
 mod archive;
+mod contents;
 mod credentials;
 mod error;
 mod host;
@@ -28,21 +31,23 @@ mod output;
 mod process;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod upload;
 
 use std::sync::Arc;
 
 pub use archive::VolumeArchive;
+pub use contents::Contents;
+use contents::Tally;
 pub use credentials::Credentials;
 pub use error::{Cause, Error};
 pub use host::OnHost;
 pub use installation::check_installation;
 use output::Report;
-pub use output::{Backup, Progress, Saved};
+pub use output::{Backup, Inventory, Progress, Saved};
 pub use process::{BoxFuture, Event, Process, Runner};
 use process::{Patience, Running};
 pub use rialto_data::model::backup_target::Target;
-use rialto_data::model::protection::Retention;
 pub use upload::Upload;
 
 /// The host name in every backup. Retention spares the snapshots that others add to a repository.
@@ -86,6 +91,7 @@ impl Restic {
         if repository.is_s3() {
             // These retries are silent, and restic adds its own.
             program.extend(words(&["--option", "s3.retries=3"]));
+            program.extend(credentials.s3_options().into_iter().flat_map(|option| ["--option".into(), option]));
         }
         if let Some(certificate) = credentials.ca_certificate() {
             program.extend(["--cacert".into(), runner.write_file("ca.pem", certificate.into()).await?]);
@@ -97,19 +103,28 @@ impl Restic {
         Ok(Self { runner, context: Arc::new(context), program, environment })
     }
 
-    /// Removes stale locks, and creates the repository if it is absent. Every run that writes starts with this.
+    /// Removes stale locks. Every run that writes starts with this.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::NoRepository`] if there is none, and otherwise like [`Restic::prepare`].
+    pub async fn open(&self) -> Result<(), Error> {
+        self.run(&["unlock"], Patience::Short).await
+    }
+
+    /// Like [`Restic::open`], but creates the repository if it is absent.
     ///
     /// # Errors
     ///
     /// Fails within about a minute if the target is unreachable or refuses the credentials.
     pub async fn prepare(&self) -> Result<(), Error> {
-        match self.run(&["unlock"], Patience::Short).await {
+        match self.open().await {
             Err(error) if error.cause == Cause::NoRepository => self.run(&["init"], Patience::Short).await,
             result => result,
         }
     }
 
-    /// Backs up a directory, given by its absolute path, and labels the backup with `tag`.
+    /// Backs up a directory, given by its absolute path, and labels the backup with `tag`. Commas separate several tags.
     ///
     /// # Errors
     ///
@@ -146,39 +161,31 @@ impl Restic {
             .await
     }
 
-    /// Deletes the backups that `keep` does not select, and their data. An empty `keep` selects all.
-    ///
-    /// With `per_tag`, `keep` applies to the backups of each tag separately.
-    ///
-    /// # Errors
-    ///
-    /// Fails if another process uses the repository.
-    pub async fn forget(&self, keep: &Retention, per_tag: bool) -> Result<(), Error> {
-        let set = keep.counts().into_iter().filter(|(_, count)| *count > 0);
-        let flags: Vec<String> = set.map(|(period, count)| format!("--keep-{period}={count}")).collect();
-        if flags.is_empty() {
-            return Ok(());
-        }
-        let groups = if per_tag { "--group-by=tags" } else { "--group-by=host" };
-        let mut arguments = vec!["forget", "--prune", "--host", HOST, groups];
-        arguments.extend(flags.iter().map(String::as_str));
-        match self.run(&arguments, Patience::Long).await {
-            // The first removal takes a stale lock for a live one if a new process happens to have its process ID.
-            Err(error) if error.cause == Cause::Locked => {
-                self.run(&["unlock"], Patience::Short).await?;
-                self.run(&arguments, Patience::Long).await
-            }
-            result => result,
-        }
-    }
-
     /// Lists the backups, oldest first. It writes nothing, so it also works on a full or read-only target.
     ///
     /// # Errors
     ///
     /// Fails with [`Cause::NoRepository`] if there is none.
     pub async fn list(&self) -> Result<Vec<Backup>, Error> {
-        self.run(&["cat", "config", "--no-lock"], Patience::Short).await?;
+        self.probe().await?;
+        Ok(self.inventory().await?.backups)
+    }
+
+    /// Checks that the repository opens, and writes nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Restic::open`].
+    pub async fn probe(&self) -> Result<(), Error> {
+        self.run(&["cat", "config", "--no-lock"], Patience::Short).await
+    }
+
+    /// Like [`Restic::list`], for a repository that has just opened. It also tells whether restic skipped a backup.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the target stops answering.
+    pub async fn inventory(&self) -> Result<Inventory, Error> {
         let mut running = self.start(&["snapshots", "--json", "--no-lock", "--host", HOST], Patience::Long).await?;
         let mut json = Vec::new();
         while let Some(bytes) = running.output().await? {
@@ -187,7 +194,24 @@ impl Restic {
                 return Err(Error::other(format!("{} has too many backups to list", self.context.repository)));
             }
         }
-        output::backups(&json)
+        let skipped = running.log.find("load snapshot");
+        let gap = skipped.map(|line| format!("a backup in {} is unreadable ({line})", self.context.repository));
+        Ok(Inventory { backups: output::backups(&json)?, gap })
+    }
+
+    /// Counts the entries that restic lists for a backup. It writes nothing to the target.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a directory of the backup is damaged.
+    pub async fn contents(&self, backup: &Backup) -> Result<Contents, Error> {
+        let mut running = self.start(&["ls", "--json", "--no-lock", &backup.id], Patience::Long).await?;
+        let mut tally = Tally::default();
+        while let Some(bytes) = running.output().await? {
+            running.note_progress();
+            tally.push(&bytes)?;
+        }
+        Ok(tally.contents)
     }
 
     /// Reads a file of a backup, or with the path `/` all of it as a tar archive. It writes nothing to the target.

@@ -54,6 +54,16 @@ impl Backup {
     }
 }
 
+/// The backups of a repository.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Inventory {
+    /// Oldest first.
+    pub backups: Vec<Backup>,
+    /// Says that restic left out a backup that it could not read. That one may be the newest.
+    pub gap: Option<String>,
+}
+
 /// Splits a stream into lines.
 #[derive(Default)]
 pub(super) struct Lines(Vec<u8>);

@@ -5,6 +5,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
 
+use rialto_data::model::protection::Retention;
+
 use super::*;
 
 fn has_restic() -> bool {
@@ -92,11 +94,37 @@ async fn a_backup_of_files_becomes_the_archive_of_a_volume() {
     while running.output().await.unwrap().is_some() {}
 
     let dumped = read(&restic, &restic.list().await.unwrap()[0], "/").await;
-    fs::write(dir.path().join("a.tar"), VolumeArchive::default().push(&dumped).unwrap()).unwrap();
+    let listed = restic.contents(&restic.list().await.unwrap()[0]).await.unwrap();
+    let mut archive = VolumeArchive::default();
+    // Its first header is that of the directory `data`.
+    let mut rewritten = archive.push(&dumped[..512]).unwrap();
+    assert_eq!(archive.verify(listed).unwrap_err().cause, Cause::Damaged);
+    rewritten.extend(archive.push(&dumped[512..]).unwrap());
+    archive.verify(listed).unwrap();
+    fs::write(dir.path().join("a.tar"), rewritten).unwrap();
     fs::create_dir(&restored).unwrap();
     assert!(Command::new("tar").args(["-xpf", "../a.tar"]).current_dir(&restored).status().unwrap().success());
     for name in &names {
         assert_eq!(&fs::read_to_string(restored.join(name)).unwrap(), name);
     }
     assert_eq!(fs::metadata(&restored).unwrap().mode() & 0o777, 0o710);
+}
+
+#[tokio::test]
+async fn a_listing_reports_the_backup_that_restic_skips_and_a_check_finds_it() {
+    if !has_restic() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let restic = open(dir.path(), "right").await;
+    assert_eq!(restic.open().await.unwrap_err().cause, Cause::NoRepository);
+    restic.prepare().await.unwrap();
+    store(&restic, "a,b", "1").await;
+    let inventory = restic.inventory().await.unwrap();
+    assert_eq!((&inventory.backups[0].tags, inventory.gap), (&words(&["a", "b"]), None));
+
+    fs::write(dir.path().join("snapshots").join(&inventory.backups[0].id), [7; 300]).unwrap();
+    let inventory = restic.inventory().await.unwrap();
+    assert!(inventory.backups.is_empty() && inventory.gap.is_some(), "{inventory:?}");
+    assert_eq!(restic.check(1, 1).await.unwrap_err().cause, Cause::Damaged);
 }

@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use rialto_locks::node_id;
 use rialto_node_api::backup::{Backup, BackupError, Envelope, PlainSecret, ShippedFiles, passphrase};
-use rialto_node_backups::restic::Target;
 use rialto_node_base::identity::{ClusterMembership, Identity, random};
 use rialto_node_base::sealing::SecretKey;
 use rialto_node_driver::clock;
@@ -150,8 +149,7 @@ fn restore_at(
         return Err(error);
     }
     // The download may have taken long, and the restore's time must follow every run of the old cluster.
-    let target = stored.as_ref().map(|stored| &stored.target);
-    found_cluster(data_dir, &backup, target, wall().max(now)).map_err(write_failed)?;
+    found_cluster(data_dir, &backup, stored.as_ref(), wall().max(now)).map_err(write_failed)?;
     for section in skipped {
         tracing::warn!("skipped the optional section {section} of the backup, which a newer version wrote");
     }
@@ -199,7 +197,7 @@ fn require_empty(data_dir: &DataDir, file: &Path) -> Result<(), RestoreError> {
 }
 
 /// Writes the files of a new cluster. `wall` is the current time, in ms since the Unix epoch.
-fn found_cluster(data_dir: &DataDir, backup: &Backup, target: Option<&Target>, wall: u64) -> Result<(), AnyError> {
+fn found_cluster(data_dir: &DataDir, backup: &Backup, stored: Option<&Stored<'_>>, wall: u64) -> Result<(), AnyError> {
     // An interrupted restore has sent nothing to anyone, so its identity can stay. Its ledger must go.
     match fs::remove_file(data_dir.file(LEDGER_FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
@@ -211,7 +209,12 @@ fn found_cluster(data_dir: &DataDir, backup: &Backup, target: Option<&Target>, w
     // The old cluster's clocks may have been slightly ahead of this one.
     let mut founding = Founding::new(identity.peer(), nonce, wall.max(backup.origin.taken_at));
     add_secrets(&mut founding, &identity, &backup.secrets, wall)?;
-    target.into_iter().for_each(|target| founding.set_target(target));
+    if let Some(stored) = stored {
+        founding.set_target(&stored.target);
+    }
+    // A user who names a backup wants its time, because the later data may be ruined.
+    let is_named = stored.is_some_and(|stored| stored.id.is_some());
+    founding.set_parent(backup.origin.cluster, is_named.then_some(backup.origin.taken_at));
     founding.add_backup(&backup.ledger)?;
     write_ledger(data_dir, identity.clone(), founding.into_drafts())?;
     let locks = rialto_locks::Store::from_backup(&backup.locks, wall);

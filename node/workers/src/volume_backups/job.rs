@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use rialto_node_backups::restic::{Error, Restic, Saved};
+use rialto_node_backups::restic::{Cause, Restic, Saved, Target};
 use rialto_node_backups::snapshots::{OpenSnapshot, Progress as Copied};
 use rialto_node_base::pool::Pool;
 use rialto_node_task::backup_source;
@@ -18,12 +18,14 @@ use rialto_protocol::model::backup_record::{BackupEvent, StoredBackup};
 use rialto_protocol::model::backup_task::BackupTask;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::system_task::SystemKind;
+use rialto_protocol::steward::repository::{FIRST, REQUESTED};
 use rialto_protocol::view::BackupJob;
 use tokio::sync::{Mutex as Turn, Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::dump;
 use super::task::{Plan, credentials};
+use super::upkeep::Verdict;
+use super::{dump, upkeep};
 use crate::Scoped;
 use crate::http::error::{Problem, sentence};
 
@@ -33,8 +35,6 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(60);
 const SNAPSHOT_POLL: Duration = Duration::from_millis(250);
 /// How long a snapshot may go without progress, as that of a blocked mirror does.
 const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(3_600);
-/// How long the deletion of old backups may take. It reports its status even while it hangs.
-const FORGET_TIMEOUT: Duration = Duration::from_secs(12 * 3_600);
 
 /// The first step of a backup.
 pub const OPENING: &str = "opening the repository";
@@ -96,7 +96,7 @@ pub async fn run_requested(scoped: &Scoped, stored: &str, progress: &Progress) -
             admitted.await
         }
     };
-    let result = async { attempt(scoped, &find(scoped, stored).await?, false, progress).await? }.await;
+    let result = async { attempt(scoped, &find(scoped, stored).await?, true, progress).await? }.await;
     drop(turn);
     scoped.backups.ended.notify_one();
     result
@@ -111,7 +111,7 @@ pub(super) async fn run_scheduled(scoped: &Scoped, stored: &str) -> Result<(), P
         record(scoped, &job, BackupEvent::Failed(message.into())).await?;
     } else if job.due_in_ms == 0 {
         // The record has the outcome.
-        let _ = attempt(scoped, &job, job.is_retry, &watch::Sender::new(step("", 0, 0))).await?;
+        let _ = attempt(scoped, &job, false, &watch::Sender::new(step("", 0, 0))).await?;
     }
     Ok(())
 }
@@ -120,15 +120,16 @@ pub(super) async fn run_scheduled(scoped: &Scoped, stored: &str) -> Result<(), P
 async fn attempt(
     scoped: &Scoped,
     job: &BackupJob,
-    is_retry: bool,
+    is_requested: bool,
     progress: &Progress,
 ) -> Result<Result<VolumeBackupLine, Problem>, Problem> {
+    let is_retry = job.is_retry && !is_requested;
     record(scoped, job, BackupEvent::Started { to: job.target.to_string(), is_retry }).await?;
     let result = tokio::select! {
-        result = back_up(scoped, job, progress) => result,
+        result = back_up(scoped, job, is_requested, progress) => result,
         () = scoped.closing.cancelled() => return Err(Problem::going_down()),
     };
-    let (saved, warning) = match result {
+    let (saved, Verdict { checked, warning }) = match result {
         Ok(stored) => stored,
         Err(problem) => {
             let (namespace, volume, error) = (scoped.namespace(), unqualify(&job.volume.name).1, sentence(&problem));
@@ -143,23 +144,42 @@ async fn attempt(
     let mut stored = StoredBackup::default();
     (stored.id, stored.bytes, stored.is_dump) = (id.clone(), bytes, !job.dump.is_empty());
     (stored.to, stored.secret, stored.warning) = (job.target.to_string(), job.secret.clone(), warning.clone());
+    stored.checked = checked;
     record(scoped, job, BackupEvent::Succeeded(stored)).await?;
     let repository = job.target.of_volume(&job.volume.name).to_string();
     Ok(Ok(VolumeBackupLine::Saved { id, repository, bytes, added_bytes, warning }))
 }
 
-/// Stores a backup and applies the retention. Returns the backup, and why old backups remain if they do.
-async fn back_up(scoped: &Scoped, job: &BackupJob, progress: &Progress) -> Result<(Saved, Option<String>), Problem> {
+/// Stores a backup and checks the repository. Only a scheduled backup then applies the retention.
+async fn back_up(
+    scoped: &Scoped,
+    job: &BackupJob,
+    is_requested: bool,
+    progress: &Progress,
+) -> Result<(Saved, Verdict), Problem> {
     progress.send_replace(step(OPENING, 0, 0));
-    let (repository, tag) = (job.target.of_volume(&job.volume.name), job.volume.id.hex());
+    let repository = job.target.of_volume(&job.volume.name);
+    let stored = job.volume.name.clone();
+    let lineage = scoped.read(move |view| view.backup_lineage(&stored)).await?;
+    let mut tags = vec![job.volume.id.hex(), lineage.tag()];
+    if is_requested {
+        tags.push(REQUESTED.into());
+    } else if job.is_early {
+        tags.push(FIRST.into());
+    }
+    let tag = tags.join(",");
     let credentials = credentials(scoped, &job.secret, &repository).await?;
     let places = (job.target.clone(), repository.clone());
     let machine = scoped.read(move |view| view.restic_machine((&places.0, &places.1), None, true)).await?;
     let machine = machine.map_err(|message| Problem::new(ErrorCode::Denied, message))?;
+    require_mounted(scoped, job, &repository).await?;
     let plan =
         Plan { machine, repository: &repository, credentials: &credentials, read_only: false, creates_directory: true };
     let mut restic: Restic = plan.start(scoped, None, ()).await?;
-    restic.prepare().await?;
+    match if job.has_repository { restic.open().await } else { restic.prepare().await } {
+        Err(error) if error.cause == Cause::NoRepository => return Err(vanished(&repository)),
+        opened => opened?,
+    }
     let saved = if job.dump.is_empty() {
         // A snapshot pauses the volume's tasks, so it follows the check of the target. Only a new task can mount it.
         drop(restic);
@@ -172,12 +192,44 @@ async fn back_up(scoped: &Scoped, job: &BackupJob, progress: &Progress) -> Resul
     } else {
         dump::store(scoped, job, &restic, &tag, progress).await?
     };
-    if !job.keep.is_empty() {
-        progress.send_replace(step("deleting old backups", 0, 0));
+    progress.send_replace(step("checking the repository", 0, 0));
+    let now = scoped.read(|view| view.cluster_time()).await?;
+    let mut verdict = upkeep::check(&restic, &saved, job.check, is_requested, now).await?;
+    if !is_requested && !job.keep.is_empty() && verdict.warning.is_none() {
+        verdict.warning =
+            upkeep::prune(&restic, |backups| lineage.expired(backups, &job.keep, job.spares_predecessors, now)).await;
     }
-    let forgotten = timeout(FORGET_TIMEOUT, restic.forget(&job.keep, job.spares_predecessors)).await;
-    let forgotten = forgotten.unwrap_or_else(|_| Err(Error::other("their deletion took more than 12 hours")));
-    Ok((saved, forgotten.err().map(|error| format!("the backup is stored, but the old ones remain: {error}"))))
+    Ok((saved, verdict))
+}
+
+/// Fails if a directory has lost its repositories, as the mount point of a NAS does. Nothing may be created there, or
+/// the backups would go to the disk that they should protect.
+async fn require_mounted(scoped: &Scoped, job: &BackupJob, repository: &Target) -> Result<(), Problem> {
+    if repository.directory().is_none() || !is_absent(repository).await {
+        return Ok(());
+    }
+    if job.has_repository {
+        return Err(vanished(repository));
+    }
+    let asked = job.clone();
+    let neighbours = scoped.read(move |view| view.neighbouring_repositories(&asked)).await?;
+    for neighbour in &neighbours {
+        if !is_absent(neighbour).await {
+            return Ok(());
+        }
+    }
+    neighbours.first().map_or(Ok(()), |neighbour| Err(vanished(neighbour)))
+}
+
+/// Whether a repository is a directory of this machine that does not exist.
+async fn is_absent(repository: &Target) -> bool {
+    let Some(directory) = repository.directory() else { return false };
+    tokio::fs::try_exists(Path::new(directory).join("config")).await.is_ok_and(|exists| !exists)
+}
+
+fn vanished(repository: &Target) -> Problem {
+    let problem = Problem::new(ErrorCode::NotFound, format!("{repository} had a repository, and has none now"));
+    problem.hint("mount it or put it back; if its backups are lost for good, create a new one with `restic init`")
 }
 
 /// Returns the directory with the volume's files, and the snapshot that holds them. An unused volume needs none.

@@ -4,12 +4,16 @@
 //! - `job`: takes one backup and records its outcome.
 //! - `dump`: stores the output of a command.
 //! - `read`: lists the backups of a volume and reads one, on any machine.
+//! - `choice`: finds the backup that an ID or `latest` stands for.
 //! - `task`: starts the task in which restic runs.
+//! - `upkeep`: checks a repository after a backup, and deletes old backups.
 
+pub(crate) mod choice;
 mod dump;
 pub mod job;
 pub mod read;
 mod schedule;
 mod task;
+pub(crate) mod upkeep;
 
 pub(crate) use schedule::start;

@@ -1,6 +1,6 @@
 //! Lists the backups of a volume and reads one. The volume need not exist, and its machine may be down.
 
-use rialto_node_backups::restic::{Backup, Cause, Restic, VolumeArchive};
+use rialto_node_backups::restic::{Cause, Download, Inventory, Restic, VolumeArchive};
 use rialto_node_base::background;
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame};
 use rialto_protocol::api::{ErrorCode, VolumeBackupRow, VolumeBackups};
@@ -10,9 +10,11 @@ use rialto_protocol::model::Volume;
 use rialto_protocol::model::access::Role;
 use rialto_protocol::model::namespace::{qualify, unqualify};
 use rialto_protocol::model::volume::whole_name_fault;
+use rialto_protocol::steward::repository::{Lineage, Listed, REQUESTED};
 use rialto_protocol::view::BackupSource;
 use tokio::io::duplex;
 
+use super::choice::{Chosen, choose, is_dump};
 use super::dump;
 use super::task::{Plan, credentials};
 use crate::Scoped;
@@ -20,8 +22,6 @@ use crate::http::error::{Problem, sentence};
 use crate::http::forward::Duplex;
 use crate::session_client::SessionClient;
 
-/// The ID that stands for the newest backup.
-pub(crate) const LATEST: &str = "latest";
 /// The size of the marker that ends a tar archive.
 const END_BYTES: usize = 1_024;
 
@@ -29,6 +29,7 @@ const END_BYTES: usize = 1_024;
 pub struct Opened {
     restic: Restic,
     source: BackupSource,
+    lineage: Lineage,
     /// The machine of that task.
     machine: String,
 }
@@ -55,9 +56,9 @@ impl Opened {
             });
             let source = view.backup_source(unqualify(&volume.name).1)?;
             let machine = view.restic_machine((&source.target, &source.repository), source.machine.as_deref(), false);
-            Some((source, machine, view.volume_role(&volume), held.is_some()))
+            Some((source, view.backup_lineage(&volume.name), machine, view.volume_role(&volume), held.is_some()))
         });
-        let (source, machine, role, exists) = found.await?.ok_or_else(|| {
+        let (source, lineage, machine, role, exists) = found.await?.ok_or_else(|| {
             let problem = Problem::new(ErrorCode::NotFound, format!("volume {name} has no backup target")).at("volume");
             problem
                 .hint("deploy its app with x-rialto.backup, or set a default with `rialto namespace set --backup-to`")
@@ -70,8 +71,8 @@ impl Opened {
             repository: &source.repository,
             credentials: &credentials,
             read_only: true,
-            // A misspelt name leaves no directory behind.
-            creates_directory: exists,
+            // A misspelt name leaves no directory behind, and neither does a target that is not mounted.
+            creates_directory: exists && source.last.is_none(),
         };
         let started = plan.start(scoped, None, scoped.backups.readers.take(scoped.namespace()).await).await;
         let restic = started.map_err(|problem| match exists || source.last.is_some() {
@@ -79,30 +80,36 @@ impl Opened {
             false => problem.hint(format!("the cluster knows no volume {name} and no backup of it; check the name")),
         })?;
         let machine = plan.machine.1;
-        Ok(Self { restic, source, machine })
+        Ok(Self { restic, source, lineage, machine })
     }
 
     /// Lists the backups. A repository that should exist and does not is an error, so that its loss is noticed.
-    async fn backups(&self) -> Result<Vec<Backup>, Problem> {
-        match (self.restic.list().await, &self.source.machine) {
-            (Err(error), None) if error.cause == Cause::NoRepository => Ok(Vec::new()),
+    async fn inventory(&self) -> Result<Inventory, Problem> {
+        match (self.restic.probe().await, &self.source.machine) {
+            (Err(error), None) if error.cause == Cause::NoRepository => Ok(Inventory::default()),
             (Err(error), Some(writer)) if error.cause == Cause::NoRepository && *writer != self.machine => {
                 let problem = Problem::new(ErrorCode::NotFound, format!("{error} for {}", self.machine));
                 Err(problem.hint(format!("{writer} stored the last backup; make that location available here")))
             }
-            (listed, _) => Ok(listed?),
+            (Err(error), _) => Err(error.into()),
+            (Ok(()), _) => Ok(self.restic.inventory().await?),
         }
     }
 }
 
 pub async fn list(opened: Opened) -> Result<VolumeBackups, Problem> {
+    let Inventory { backups, gap, .. } = opened.inventory().await?;
     let mut list = VolumeBackups::default();
     list.repository = opened.source.repository.to_string();
-    for backup in opened.backups().await? {
+    list.warning = gap;
+    for backup in backups {
         let mut row = VolumeBackupRow::default();
         (row.id, row.taken_at, row.dump) = (backup.short_id(), rfc3339(backup.at), is_dump(&backup));
         let recorded = opened.source.last.as_ref().filter(|(id, _)| *id == row.id).map(|(_, bytes)| *bytes);
         row.bytes = backup.bytes.or(recorded);
+        let listed = Listed::new(backup.at, &backup.tags);
+        row.requested = listed.has_tag(REQUESTED);
+        row.of_other_cluster = !opened.lineage.is_own(&listed);
         row.volume_id = backup.tags.into_iter().find(|tag| VolumeId::from_hex(tag).is_some());
         list.backups.push(row);
     }
@@ -112,52 +119,29 @@ pub async fn list(opened: Opened) -> Result<VolumeBackups, Problem> {
 /// Opens a session that yields a backup of files as the tar archive of a volume, like a copy session that reads `/`.
 /// `id` is `latest`, or the start of an ID.
 pub async fn open_backup(opened: Opened, id: &str) -> Result<Box<dyn Duplex>, Problem> {
-    let backup = select(opened.backups().await?, id, false)?;
-    Ok(session(opened.restic, backup))
+    let chosen = choose(opened.inventory().await?, &opened.lineage, id, false)?;
+    Ok(session(opened.restic, chosen))
 }
 
 /// Like [`open_backup`], for any repository.
-pub(crate) async fn read_backup(restic: Restic, id: &str) -> Result<Box<dyn Duplex>, Problem> {
-    let backup = select(restic.list().await?, id, false)?;
-    Ok(session(restic, backup))
+pub(crate) async fn read_backup(restic: Restic, lineage: &Lineage, id: &str) -> Result<Box<dyn Duplex>, Problem> {
+    restic.probe().await?;
+    let chosen = choose(restic.inventory().await?, lineage, id, false)?;
+    Ok(session(restic, chosen))
 }
 
 /// Like [`open_backup`], for the output of a `dump` command.
 pub async fn open_dump(opened: Opened, id: &str) -> Result<Box<dyn Duplex>, Problem> {
-    let backup = select(opened.backups().await?, id, true)?;
-    Ok(session(opened.restic, backup))
-}
-
-fn is_dump(backup: &Backup) -> bool {
-    backup.path != VolumeArchive::DIRECTORY
-}
-
-fn select(mut backups: Vec<Backup>, id: &str, wants_dump: bool) -> Result<Backup, Problem> {
-    let listing = "list the backups with `rialto volume backups VOLUME`";
-    backups.retain(|backup| id == LATEST || !id.is_empty() && backup.id.starts_with(id));
-    if id != LATEST && backups.len() > 1 {
-        return Err(Problem::new(ErrorCode::Conflict, format!("several backups start with {id}")).hint(listing));
-    }
-    let backup = backups.pop().ok_or_else(|| match id {
-        LATEST => Problem::new(ErrorCode::NotFound, "the volume has no backup yet"),
-        _ => Problem::not_found(format!("backup {id}")).hint(listing),
-    })?;
-    let (content, next_step) = match (is_dump(&backup), wants_dump) {
-        (true, false) => {
-            ("the output of a dump command", "pass `rialto volume dump VOLUME` to the program that loads it")
-        }
-        (false, true) => ("files and no dump", "restore it with `rialto volume restore VOLUME --from ID`"),
-        _ => return Ok(backup),
-    };
-    Err(Problem::new(ErrorCode::NotSupported, format!("backup {} holds {content}", backup.short_id())).hint(next_step))
+    let chosen = choose(opened.inventory().await?, &opened.lineage, id, true)?;
+    Ok(session(opened.restic, chosen))
 }
 
 /// Serves a backup to a client that has yet to send its first frame. restic ends once the client has gone.
-fn session(restic: Restic, backup: Backup) -> Box<dyn Duplex> {
+fn session(restic: Restic, chosen: Chosen) -> Box<dyn Duplex> {
     let (outer, inner) = duplex(2 * FRAME_BYTES_MAX);
     background::spawn(async move {
         let mut client = SessionClient::new(Box::new(inner));
-        let last = match send(&restic, &backup, &mut client).await {
+        let last = match send(&restic, &chosen, &mut client).await {
             Ok(()) => Frame::Ended(0),
             Err(problem) => Frame::Failed(Failed { code: problem.body().code, message: sentence(&problem) }),
         };
@@ -168,28 +152,42 @@ fn session(restic: Restic, backup: Backup) -> Box<dyn Duplex> {
     Box::new(outer)
 }
 
-async fn send(restic: &Restic, backup: &Backup, client: &mut SessionClient) -> Result<(), Problem> {
+async fn send(restic: &Restic, chosen: &Chosen, client: &mut SessionClient) -> Result<(), Problem> {
+    let backup = &chosen.backup;
     client.receive().await?;
-    let note = format!("reading backup {} of {}\n", backup.short_id(), rfc3339(backup.at));
-    client.send(&Frame::ErrorOutput(note.into_bytes())).await?;
-    let mut archive = (!is_dump(backup)).then(VolumeArchive::default);
-    let path = if archive.is_some() { "/".into() } else { format!("/{}", dump::FILE) };
-    let mut download = restic.download(backup, &path).await?;
-    // restic ends an archive properly even after an error, so the last bytes wait for its exit code.
+    let reading = format!("reading backup {} of {}", backup.short_id(), rfc3339(backup.at));
+    for note in [&reading].into_iter().chain(&chosen.warning) {
+        client.send(&Frame::ErrorOutput(format!("{note}\n").into_bytes())).await?;
+    }
+    let end = if is_dump(backup) {
+        stream(restic.download(backup, &format!("/{}", dump::FILE)).await?, None, client).await?
+    } else {
+        let mut archive = VolumeArchive::default();
+        let streaming = async { stream(restic.download(backup, "/").await?, Some(&mut archive), client).await };
+        let (end, listed) = tokio::try_join!(streaming, async { Ok(restic.contents(backup).await?) })?;
+        archive.verify(listed)?;
+        end
+    };
+    client.send(&Frame::Output(end)).await
+}
+
+/// Sends all but the last bytes, and returns those. restic ends an archive properly even after an error, so its end
+/// must wait until it is known to be whole.
+async fn stream(
+    mut download: Download,
+    mut archive: Option<&mut VolumeArchive>,
+    client: &mut SessionClient,
+) -> Result<Vec<u8>, Problem> {
     let mut held = Vec::new();
-    loop {
-        let next = download.next().await?;
-        let kept = if next.is_some() { END_BYTES } else { 0 };
-        match (&next, &mut archive) {
-            (Some(bytes), Some(archive)) => held.extend(archive.push(bytes)?),
-            (bytes, _) => held.extend(bytes.iter().flatten()),
+    while let Some(bytes) = download.next().await? {
+        match &mut archive {
+            Some(archive) => held.extend(archive.push(&bytes)?),
+            None => held.extend(bytes),
         }
-        let rest = held.split_off(held.len().saturating_sub(kept));
-        for part in std::mem::replace(&mut held, rest).chunks(FRAME_BYTES_MAX) {
+        let end = held.split_off(held.len().saturating_sub(END_BYTES));
+        for part in std::mem::replace(&mut held, end).chunks(FRAME_BYTES_MAX) {
             client.send(&Frame::Output(part.to_vec())).await?;
         }
-        if next.is_none() {
-            return Ok(());
-        }
     }
+    Ok(held)
 }

@@ -19,13 +19,15 @@ pub struct VolumeBackupStatus {
     /// The start of the last backup that was stored, and the time since then.
     pub succeeded_at: Option<String>,
     pub age_ms: Option<u64>,
+    /// The last time that a check found the repository sound.
+    pub checked_at: Option<String>,
     /// The time and the reason of the last failure, even if a later attempt succeeded.
     pub failed_at: Option<String>,
     pub error: Option<String>,
     /// The start of the next attempt.
     pub next_at: Option<String>,
     pub running: bool,
-    /// Whether the latest attempt failed or could not delete the old backups, or the settings rule the next one out.
+    /// Whether the latest attempt failed or could not check or prune the repository, or the settings rule the next one out.
     pub failed: bool,
     /// Whether a scheduled backup is more than an hour late.
     pub overdue: bool,
@@ -39,6 +41,9 @@ pub struct VolumeBackups {
     pub repository: String,
     /// Oldest first.
     pub backups: Vec<VolumeBackupRow>,
+    /// Says that a damaged backup is missing from the list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// One backup in a repository.
@@ -55,6 +60,12 @@ pub struct VolumeBackupRow {
     pub bytes: Option<u64>,
     /// The ID that the volume had. A release or a restore on another machine gives it a new one.
     pub volume_id: Option<String>,
+    /// Whether a user asked for it. Retention spares it for seven days.
+    #[serde(default)]
+    pub requested: bool,
+    /// Whether another cluster took it, such as the one from which this cluster was restored.
+    #[serde(default)]
+    pub of_other_cluster: bool,
 }
 
 /// One line of the response of `POST /v1/volumes/{name}/backups`. The last line is `saved` or `failed`.
@@ -68,7 +79,7 @@ pub enum VolumeBackupLine {
         bytes: u64,
         total_bytes: u64,
     },
-    /// The backup is stored. `added_bytes` were new to the repository. `warning` says why old backups remain.
+    /// The backup is stored. `added_bytes` were new to the repository. `warning` says why it was not checked or pruned.
     Saved {
         id: String,
         repository: String,

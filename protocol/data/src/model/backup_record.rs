@@ -70,8 +70,31 @@ pub struct StoredBackup {
     /// The target, and the name of its secret in the namespace.
     pub to: String,
     pub secret: String,
-    /// Why the old backups were not deleted.
+    /// Why the repository was not checked, or the old backups were not deleted.
     pub warning: Option<String>,
+    pub checked: Checked,
+}
+
+/// The checks that have found a repository sound.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Checked {
+    /// The time of the last one.
+    pub at: u64,
+    pub count: u64,
+}
+
+impl Checked {
+    /// Adds a check that passed at this time.
+    pub fn next(self, at: u64) -> Self {
+        Self { at: at.min(STAMP_MS_MAX), count: self.count.saturating_add(1) }
+    }
+
+    /// The time of the last check, if there was one.
+    pub fn last_at(self) -> Option<u64> {
+        (self.count > 0).then_some(self.at.min(STAMP_MS_MAX))
+    }
 }
 
 /// The last attempt that failed.

@@ -4,6 +4,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::backup_record::Checked;
 use super::backup_target::Target;
 use super::protection::{Retention, schedule_fault};
 
@@ -103,13 +104,14 @@ pub struct Saved {
     pub id: String,
     /// The size of the backup before deduplication.
     pub bytes: u64,
-    /// What the backup lacks, or why older ones were not removed.
+    /// What the backup lacks, or why the repository was not checked or pruned.
     pub warning: Option<String>,
+    pub checked: Checked,
 }
 
 impl Saved {
     pub fn new(id: &str, bytes: u64, warning: Option<&str>) -> Self {
-        Self { id: shortened(id), bytes, warning: warning.map(shortened) }
+        Self { id: shortened(id), bytes, warning: warning.map(shortened), checked: Checked::default() }
     }
 }
 

@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use rialto_node_api::backup::archive::{self, Reader};
 use rialto_node_api::backup::{BackupError, FILE_BYTES_MAX};
-use rialto_node_backups::restic::{self, Cause, Credentials, Download, OnHost, Restic, Target};
+use rialto_node_backups::restic::{self, Backup, Cause, Credentials, Download, Inventory, OnHost, Restic, Target};
 use rialto_protocol::api::BACKUP_CREDENTIALS_VARIABLE;
 use rialto_protocol::base::time::rfc3339;
+use rialto_protocol::steward::repository::{Listed, rival_of_newest};
 use tokio::runtime::Runtime;
 
 use super::RestoreError;
@@ -51,7 +52,7 @@ pub struct Stored<'a> {
     path: &'a Path,
     pub target: Target,
     /// The start of an ID. The default is the newest backup.
-    id: Option<&'a str>,
+    pub id: Option<&'a str>,
 }
 
 impl<'a> Stored<'a> {
@@ -94,8 +95,14 @@ impl<'a> Stored<'a> {
         let credentials = Credentials::parse(credentials).map_err(failed)?.with_password(passphrase);
         let restic = Restic::new(Arc::new(OnHost::default()), &self.target.of_cluster(), &credentials).await;
         let (restic, path) = (restic.map_err(failed)?, format!("/{}", archive::NAME));
-        let mut backups = restic.list().await.map_err(failed)?;
+        restic.probe().await.map_err(failed)?;
+        let Inventory { mut backups, gap, .. } = restic.inventory().await.map_err(failed)?;
         backups.retain(|backup| backup.path == path && self.id.is_none_or(|id| backup.id.starts_with(id)));
+        if self.id.is_none()
+            && let Some(doubt) = doubt_about_newest(&backups, gap)
+        {
+            return Err(self.refusal(doubt));
+        }
         let backup = match (self.id, &backups[..]) {
             (None, [.., backup]) | (Some(_), [backup]) => backup,
             (None, []) => return Err(self.refusal("the target has no backup of a cluster".into())),
@@ -124,12 +131,29 @@ impl<'a> Stored<'a> {
             Cause::InvalidSecret => {
                 self.refusal(format!("{error}; {BACKUP_CREDENTIALS_VARIABLE} must name a file with the credentials"))
             }
-            Cause::Denied | Cause::UnknownHostKey | Cause::NoRepository | Cause::NotInstalled => {
+            Cause::Denied | Cause::UnknownHostKey | Cause::NoRepository | Cause::NotInstalled | Cause::Damaged => {
                 self.refusal(error.message)
             }
             _ => RestoreError::Download(self.path.into(), error.message),
         }
     }
+}
+
+/// Why the user must name a backup.
+fn doubt_about_newest(backups: &[Backup], gap: Option<String>) -> Option<String> {
+    let describe = |backup: &Backup| format!("{} of {}", backup.short_id(), rfc3339(backup.at));
+    let newest = backups.last().map(describe);
+    if let Some(gap) = gap {
+        let choice = newest.map(|newest| format!("; append #ID to the target to restore another, such as {newest}"));
+        return Some(format!("{gap}, and it may be the newest{}", choice.unwrap_or_default()));
+    }
+    let listed: Vec<Listed<'_>> = backups.iter().map(|backup| Listed::new(backup.at, &backup.tags)).collect();
+    let original = describe(&backups[rival_of_newest(&listed)?]);
+    Some(format!(
+        "two clusters have used this target at the same time; append #ID to it to choose between the original's \
+         backup {original} and the restored cluster's backup {}",
+        newest?
+    ))
 }
 
 /// The error for an archive that cannot be read. Another attempt can overcome a broken connection, but not damage.

@@ -1,4 +1,4 @@
-//! Restores the awaited volumes for which it is this machine's turn, each from its newest backup.
+//! Restores the awaited volumes for which it is this machine's turn, each from its latest backup.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use tokio::time::sleep;
 use super::{next_turn, record, report};
 use crate::http::error::{Problem, sentence};
 use crate::http::forward::Duplex;
-use crate::volume_backups::read::{LATEST, Opened, open_backup, read_backup};
+use crate::volume_backups::choice::LATEST;
+use crate::volume_backups::read::{Opened, open_backup, read_backup};
 use crate::{Context, Scoped};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
@@ -42,7 +43,7 @@ async fn recover(context: &Arc<Context>, turn: RecoveryTurn) -> Result<(), Probl
     if !scoped.read(move |view| view.awaits_recovery(&stored)).await? {
         return Err(Problem::new(ErrorCode::Conflict, "the volume no longer awaits its data"));
     }
-    tracing::info!(volume, from = %turn.repository, "restoring a volume from its newest backup");
+    tracing::info!(volume, from = %turn.repository, "restoring a volume from its backup");
     let progress = Progress::default();
     progress.expect(turn.bytes);
     let restoring = scoped.host()?.recover_volume(&turn, Box::pin(open(&scoped, &turn)), &progress);
@@ -69,5 +70,7 @@ async fn open(scoped: &Scoped, turn: &RecoveryTurn) -> Result<Box<dyn Duplex>, P
     let secret = scoped.secrets.read(qualify(scoped.namespace(), &turn.secret)).await?;
     let secret = secret.ok_or_else(|| Problem::not_found(format!("the backup's secret {}", turn.secret)))?;
     let restic = Restic::new(Arc::new(OnHost::default()), &turn.repository, &Credentials::parse(&secret)?).await?;
-    read_backup(restic, LATEST).await
+    let stored = turn.volume.clone();
+    let lineage = scoped.read(move |view| view.backup_lineage(&stored)).await?;
+    read_backup(restic, &lineage, LATEST).await
 }
