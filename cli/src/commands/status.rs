@@ -59,7 +59,7 @@ fn shown(answer: &Envelope<TypedStatus>, forecast: Option<&StandingForecast>) ->
     pairs.extend(answer.data.pools.iter().map(|pool| ("pool", super::pool::summary(pool))));
     pairs.extend(paths::lines(&answer.data));
     pairs.extend(backup.iter().map(|backup| ("backup", format!("cluster: {}", super::backups::summary(backup)))));
-    let backups = &answer.data.volume_backups;
+    let backups = super::volume_backups::worst_first(&answer.data.volume_backups);
     pairs.extend(backups.iter().take(BACKUPS_MAX).map(|backup| {
         let namespace = if backup.namespace == NAMESPACE { String::new() } else { format!(" in {}", backup.namespace) };
         ("backup", format!("volume {}{namespace}: {}", backup.volume, super::volume_backups::summary(backup)))

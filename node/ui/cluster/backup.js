@@ -1,35 +1,50 @@
-// The card about the cluster's scheduled backup. It is absent while none is scheduled.
+// The card about the scheduled backups of the cluster and its volumes. It is absent while none is scheduled.
 
 import { api } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { bytes, duration } from "../core/format.js";
+import { bytes, count, duration } from "../core/format.js";
 import { live } from "../core/live.js";
 import { badge, card, facts } from "../core/widgets.js";
 
-/** @param {Api.ClusterBackupStatus} status */
-function state({ error, overdue, running_on: machine, last }) {
-  if (error) return badge("failed", "bad");
-  if (overdue) return badge("overdue", "warn");
-  if (machine) return badge(`running on ${machine}`, "info");
-  return last ? badge("up to date", "ok") : badge("scheduled");
+/**
+ * The state of the backup that needs the most attention.
+ * @param {Api.TypedStatus} status
+ */
+function state({ backup, volume_backups: volumes = [] }) {
+  if (backup?.error || volumes.some(({ failed }) => failed)) return badge("failed", "bad");
+  if (backup?.overdue || volumes.some(({ overdue }) => overdue)) return badge("overdue", "warn");
+  if (volumes.some(({ succeeded_at: at }) => !at)) return badge("incomplete", "warn");
+  if (backup?.running_on) return badge(`running on ${backup.running_on}`, "info");
+  return !backup?.policy || backup.last ? badge("up to date", "ok") : badge("scheduled");
+}
+
+/** @param {Api.VolumeBackupStatus[]} volumes */
+function volumeSummary(volumes) {
+  const behind = volumes.filter(({ failed, overdue, succeeded_at: at }) => failed || overdue || !at);
+  if (behind.length) return `${behind.length} of ${count(volumes.length, "volume")} without a current backup`;
+  if (!volumes.length) return "None is backed up";
+  const oldest = volumes.reduce((age, volume) => Math.max(age, volume.age_ms ?? 0), 0);
+  return `${count(volumes.length, "volume")}, the oldest backup ${duration(oldest)} ago`;
 }
 
 /** @param {AbortSignal} signal */
 export function backupCard(signal) {
   const root = h("div", { class: "backup" });
-  /** @returns {Promise<Api.ClusterBackupStatus>} */
-  const load = () => api.get("/v1/backup/schedule", { signal });
-  const render = (/** @type {Api.ClusterBackupStatus} */ status) => {
-    const { policy, last } = status;
-    if (!policy) return null;
+  /** @returns {Promise<Api.TypedStatus>} */
+  const load = () => api.get("/v1/status", { signal });
+  const render = (/** @type {Api.TypedStatus} */ status) => {
+    const { policy, last } = status.backup ?? {};
+    const volumes = status.volume_backups ?? [];
+    if (!policy && !volumes.length) return null;
     const age = last && `${duration(1000 * (last.age_seconds ?? 0))} ago, ${bytes(last.bytes ?? 0)}`;
     return card(
       { title: "Backup" },
       facts([
         ["State", state(status)],
-        ["Last backup", age ?? "None yet"],
-        ["Target", policy.to],
-        ["Schedule", policy.schedule],
+        ["Volumes", volumeSummary(volumes)],
+        ["Cluster", policy ? (age ?? "None yet") : "Not scheduled"],
+        ["Target", policy?.to],
+        ["Schedule", policy?.schedule],
       ]),
     );
   };
