@@ -1,5 +1,6 @@
 //! The invariants that look at the copies' disks, and the recovery that ends every run.
 
+use rialto_node_mirror::Content;
 use rialto_node_mirror::store::{BLOCK, Error, File, Store};
 use rialto_protocol::model::copies::Role;
 
@@ -71,7 +72,7 @@ impl World {
     /// Cuts the power of a clone of each copy that could become the primary.
     pub(crate) fn check_in_sync_copies(&mut self) -> Verdict {
         for machine in self.in_sync() {
-            if self.report(machine).is_formatted {
+            if self.report(machine).is_formatted || self.report(machine).is_inconsistent {
                 let disk = self.machines[machine].disk.fork();
                 disk.power_loss(self.draw(0..u64::MAX));
                 let whose = format!("machine {machine} after a power loss");
@@ -84,13 +85,37 @@ impl World {
         Ok(())
     }
 
+    /// Cuts the power of a clone of each copy that `--accept-data-loss` could promote.
+    pub fn check_older_copies(&mut self) -> Verdict {
+        let in_sync = self.in_sync();
+        for machine in self.brain.members.clone().into_iter().filter(|machine| !in_sync.contains(machine)) {
+            if self.report(machine).is_formatted {
+                let disk = self.machines[machine].disk.fork();
+                disk.power_loss(self.counts.inputs);
+                let whose = format!("machine {machine} after a power loss");
+                let failed = |error| format!("{whose}: {error}");
+                let store = Store::open(disk, self.store_bug()).map_err(failed)?;
+                if Content::of(&store).map_err(failed)? == Content::Consistent {
+                    let may_hide = std::mem::replace(&mut self.history.may_hide_flips, true);
+                    self.history.check_consistent(&self.image(&store, None)?, &whose)?;
+                    self.history.may_hide_flips = may_hide;
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn check_flush(&mut self, machine: usize) -> Verdict {
         let in_sync = self.report(machine).register.as_ref().map_or(0, |register| register.in_sync.len());
         if in_sync < self.settings.min_copies.into() {
             return Err(format!("a flush completed on {in_sync} copies, below min_copies"));
         }
         // The check is slow, so under load it looks at a sample.
-        if !self.has_load || self.chance(3) { self.check_in_sync_copies() } else { Ok(()) }
+        if self.has_load && !self.chance(3) {
+            return Ok(());
+        }
+        self.check_in_sync_copies()?;
+        self.check_older_copies()
     }
 
     pub(crate) fn check_format(&self, machine: usize) -> Verdict {
@@ -113,6 +138,7 @@ impl World {
             return Ok((rank, self.image(store, None)?));
         }
         let image = self.check_store(store, &whose)?;
+        self.history.check_consistent(&image, &whose)?;
         if image[0].is_some_and(|content| content != [FORMATTED; _]) {
             return Err(format!("{whose} finds no file system"));
         }
@@ -169,6 +195,9 @@ impl World {
     pub fn finish(&mut self) -> Verdict {
         self.outlast_faults()?;
         self.run_while(RECOVERY_MS, |world| !world.is_healthy())?;
+        if self.needs_backup() {
+            return Ok(());
+        }
         if !self.is_healthy() && self.needs_operator() {
             self.accept_loss();
         }
@@ -189,6 +218,14 @@ impl World {
         self.check_repair(primary)?;
         self.check_equal(primary)?;
         self.check_in_sync_copies()
+    }
+
+    /// Whether a primary was wiped in the middle of a resync, so that no copy has a state that once existed.
+    fn needs_backup(&self) -> bool {
+        let reports = || self.brain.members.iter().map(|machine| self.report(*machine));
+        self.faults.keys().any(|(fault, _)| *fault == Fault::Wipe)
+            && reports().any(|report| report.is_inconsistent)
+            && !reports().any(|report| report.is_formatted)
     }
 
     /// Only the loss of all in-sync copies, or of a witness after a rollback, may need `--accept-data-loss`.

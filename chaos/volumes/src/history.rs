@@ -38,6 +38,8 @@ pub(crate) struct History {
     pub may_hide_flips: bool,
     /// The first swap that counts. An operator has accepted the loss of all writes before it.
     pub first_swap: usize,
+    /// What each mount has found and each flush has covered, by the time at which the tasks learned of it.
+    barriers: BTreeMap<Rank, (Image, Vec<Rank>)>,
     ticks: u64,
 }
 
@@ -107,6 +109,28 @@ impl History {
             }
             None => Ok(()),
         }
+    }
+
+    /// Records that the later writes of a swap's primary depend on this content.
+    pub fn note_barrier(&mut self, swap: usize, image: &Image, ranks: &[Rank]) {
+        let rank = self.next_rank(swap);
+        self.barriers.insert(rank, (image.clone(), ranks.to_vec()));
+    }
+
+    /// Checks that a crash could have left an image: it has everything that was flushed before its newest write began.
+    pub fn check_consistent(&self, image: &Image, whose: &str) -> Verdict {
+        let newest_in = |(block, content): (usize, &Option<Content>)| {
+            let (content, writes) = content.zip(self.writes.get(&block))?;
+            writes.iter().filter(|(_, number)| *number != 0 && content.contains(number)).map(|(rank, _)| *rank).max()
+        };
+        let Some(newest) = image.iter().enumerate().filter_map(newest_in).max() else { return Ok(()) };
+        let Some((_, (flushed, ranks))) = self.barriers.range((newest.0, 0)..newest).next_back() else { return Ok(()) };
+        for (block, (content, rank)) in flushed.iter().zip(ranks).enumerate() {
+            if content.is_some_and(|content| !self.is_as_new(block, image, *rank, &content)) {
+                return Err(format!("{whose} mixes two states: it has write {}, but block {block} is older", newest.1));
+            }
+        }
+        Ok(())
     }
 
     fn is_as_new(&self, block: usize, image: &Image, rank: Rank, content: &Content) -> bool {

@@ -60,7 +60,9 @@ impl World {
             Step::Format { .. } => self.check_format(machine).map(|()| None)?,
             Step::Mount { .. } => {
                 let (rank, image) = self.check_mount(machine)?;
-                Some(Mount { swap: rank.0, ranks: vec![rank; image.len()], image })
+                let ranks = vec![rank; image.len()];
+                self.history.note_barrier(rank.0, &image, &ranks);
+                Some(Mount { swap: rank.0, ranks, image })
             }
             _ => None,
         };
@@ -129,9 +131,7 @@ impl World {
                     _ if listed.is_empty() => Ok(()),
                     192 => {
                         let id = self.pick(&listed);
-                        self.history.snapshots.remove(&id);
-                        self.history.deleted.entry(id).or_default();
-                        self.request(machine, Request::DeleteSnapshot { id }, Pending::Delete(id))
+                        self.delete_snapshot(machine, id)
                     }
                     _ => {
                         let id = self.pick(&listed);
@@ -164,6 +164,12 @@ impl World {
     pub fn snapshot(&mut self, machine: usize) -> Verdict {
         let completed = self.mount(machine)?.clone();
         self.request(machine, Request::CreateSnapshot { label: format!("at {}", self.now) }, Pending::Flush(completed))
+    }
+
+    pub fn delete_snapshot(&mut self, machine: usize, id: u64) -> Verdict {
+        self.history.snapshots.remove(&id);
+        self.history.deleted.entry(id).or_default();
+        self.request(machine, Request::DeleteSnapshot { id }, Pending::Delete(id))
     }
 
     /// Reads as a real driver does: outside the lock, and with a request only if that fails.
@@ -220,6 +226,7 @@ impl World {
                     let rank = self.history.next_rank(completed.swap);
                     self.history.snapshots.insert(id, (rank, completed.image.clone()));
                 }
+                self.history.note_barrier(completed.swap, &completed.image, &completed.ranks);
                 self.history.note_flush(&completed.image, &completed.ranks)?;
                 self.check_flush(machine)
             }

@@ -1,11 +1,15 @@
 //! A secondary: it accepts a primary's stream and applies it in order.
+//!
+//! The primary's flushes wait for an in-sync copy, so that copy always holds a state that a crash could have left. They do
+//! not wait for any other copy, which therefore records that it is inconsistent until its resync has ended.
 
 use bytes::Bytes;
 use rialto_data::base::ids::PeerId;
 
 use crate::checkpoints::Purpose;
 use crate::links::unexpected;
-use crate::message::{Answer, Begin, Command, Message, Regions};
+use crate::message::{Answer, Begin, Command, Message, Regions, Status};
+use crate::mirror::Trouble;
 use crate::store::{self, Disk};
 use crate::{InjectedBug, LinkId, Mirror};
 
@@ -14,6 +18,10 @@ pub(crate) struct Following {
     pub link: LinkId,
     /// The number of the primary's last flush, or 0 during the resync.
     pub flush: u64,
+    /// Whether the copy has answered a flush of this stream, which ends the resync.
+    has_caught_up: bool,
+    /// Whether a flush has arrived that the next change could overtake on the disk.
+    has_open_flush: bool,
     /// Only for [`InjectedBug::ReorderWrites`].
     delayed: Option<(u64, Bytes)>,
 }
@@ -34,6 +42,13 @@ impl<D: Disk> Mirror<D> {
 
     pub(crate) fn on_command(&mut self, peer: PeerId, command: Command, payload: &Bytes) -> store::Result<()> {
         let reorders = self.has_bug(InjectedBug::ReorderWrites);
+        let changes_data = matches!(
+            command,
+            Command::Write { .. } | Command::Discard { .. } | Command::Import(_) | Command::CreateSnapshot { .. }
+        );
+        if changes_data && self.following.as_ref().is_some_and(|following| following.primary == peer) {
+            self.prepare_change()?;
+        }
         let Some(following) = self.following.as_mut().filter(|following| following.primary == peer) else {
             return if let Command::Begin(begin) = command {
                 self.follow(peer, &begin)
@@ -54,6 +69,7 @@ impl<D: Disk> Mirror<D> {
             Command::Write { offset } if reorders => following.delayed = Some((offset, payload.clone())),
             Command::Flush(number) => {
                 following.flush = number;
+                following.has_open_flush = true;
                 self.flushes.want_sync();
                 if self.has_bug(InjectedBug::AnswerUnsynced) {
                     self.answer_flush(link, number)?;
@@ -71,6 +87,44 @@ impl<D: Disk> Mirror<D> {
         Ok(())
     }
 
+    /// The primary's status announces a removal from the set before any write that has not waited for this copy.
+    fn is_in_sync(&self) -> bool {
+        self.saved.register.as_ref().is_some_and(|known| known.in_sync.contains(&self.me))
+    }
+
+    /// Before the stream changes a copy that is not in sync, keeps the copy consistent or records that it is not.
+    fn prepare_change(&mut self) -> store::Result<()> {
+        if self.is_in_sync() {
+            return Ok(());
+        }
+        let Some(following) = &mut self.following else { return Ok(()) };
+        if following.has_caught_up {
+            let must_sync = std::mem::take(&mut following.has_open_flush);
+            if must_sync && !self.has_bug(InjectedBug::OvertakeFlushes) {
+                self.store.handle().flush()?;
+            }
+        } else if self.saved.has_data() && !self.has_bug(InjectedBug::OfferInconsistent) {
+            self.saved.is_inconsistent = true;
+            self.must_decide = true;
+            self.save()?;
+        }
+        Ok(())
+    }
+
+    /// A full copy follows no stream. It learns of deleted snapshots from the primary's status, and so gets room again.
+    pub(crate) fn drop_deleted_snapshots(&mut self, peer: PeerId, status: &Status) -> store::Result<()> {
+        let is_full = matches!(self.trouble, Some(Trouble::Full { .. }));
+        let is_from_primary = status.register == self.saved.register
+            && status.register.as_ref().is_some_and(|register| register.primary == peer);
+        let Some(kept) = status.snapshots.as_ref().filter(|_| is_full && is_from_primary) else { return Ok(()) };
+        for snapshot in self.store.snapshots() {
+            if !kept.contains(&snapshot.id) && !self.has_bug(InjectedBug::KeepDeletedSnapshots) {
+                self.store.delete_snapshot(snapshot.id)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Accepts a stream, and marks the regions in which the two copies may differ.
     fn follow(&mut self, peer: PeerId, begin: &Begin) -> store::Result<()> {
         let is_named =
@@ -83,9 +137,21 @@ impl<D: Disk> Mirror<D> {
         };
         self.stop_following();
         // From here on, an error closes the link.
-        self.following = Some(Following { primary: peer, link, flush: 0, delayed: None });
+        self.following = Some(Following {
+            primary: peer,
+            link,
+            flush: 0,
+            has_caught_up: false,
+            has_open_flush: false,
+            delayed: None,
+        });
         self.must_decide = true;
         self.store.grow(begin.size)?;
+        // A new snapshot has its content only after the resync.
+        let own = self.store.snapshots();
+        if begin.snapshots.iter().any(|snapshot| !own.contains(snapshot)) {
+            self.prepare_change()?;
+        }
         if !self.has_bug(InjectedBug::SkipSnapshots) {
             self.store.adopt_snapshots(&begin.snapshots)?;
         }
@@ -116,8 +182,16 @@ impl<D: Disk> Mirror<D> {
     /// Tells the primary that everything before its flush `number` is durable here.
     pub(crate) fn answer_flush(&mut self, link: LinkId, number: u64) -> store::Result<()> {
         let Some(peer) = self.peer_of(link) else { return Ok(()) };
-        if !self.saved.is_whole {
+        if let Some(following) = &mut self.following {
+            following.has_caught_up = true;
+        }
+        if !self.saved.has_data() {
+            // The writes that arrived during the sync may belong to later flushes.
+            if !self.has_bug(InjectedBug::OvertakeFlushes) {
+                self.store.handle().flush()?;
+            }
             self.saved.is_whole = true;
+            self.saved.is_inconsistent = false;
             self.must_decide = true;
             self.save()?;
         }

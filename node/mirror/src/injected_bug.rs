@@ -64,4 +64,10 @@ pub enum InjectedBug {
     StayWhenFull,
     /// A bug of the store. The simulator passes it to [`store::Store::open`].
     Store(store::Bug),
+    /// A copy in the middle of a resync counts as one with older data.
+    OfferInconsistent,
+    /// A copy that no flush waits for applies writes before the earlier flushes are durable.
+    OvertakeFlushes,
+    /// A full copy keeps the snapshots that the primary has deleted.
+    KeepDeletedSnapshots,
 }

@@ -8,6 +8,7 @@
 //!
 //! - A flush returns only after every in-sync copy has synced it. Only a compare-and-swap in the lock group changes
 //!   that set or the primary, so only a deletion or `--accept-data-loss` can lose a flushed write.
+//! - Only a copy that holds a state that once existed becomes the primary, whatever loss a user accepts.
 
 mod checkpoints;
 mod flushes;
@@ -33,7 +34,7 @@ use rialto_data::model::register::{Operation, RegisterReply};
 pub use flushes::{SyncJob, SyncResult};
 pub use injected_bug::InjectedBug;
 pub use message::Frame;
-pub use mirror::Mirror;
+pub use mirror::{Content, Mirror};
 
 /// Identifies one connection to another copy. The driver never uses a number twice.
 pub type LinkId = u64;
@@ -112,8 +113,8 @@ pub enum Output<D> {
     Step(Step),
     /// Kills the volume's tasks. It can come during a step, and its answer must not wait for that step.
     Kill,
-    /// The copy's changed state. The driver adds `contact`, `used`, `is_outdated` and `has_sqlite_wal`. After the role
-    /// `Stopped` or `Deleted` the copy does nothing more, and the driver ends the process or deletes the files.
+    /// The copy's changed state. The driver adds `contact`, `is_outdated` and what it knows of the file system. After the
+    /// role `Stopped` or `Deleted` the copy does nothing more, and the driver ends the process or deletes the files.
     Report(Box<CopyReport>),
 }
 

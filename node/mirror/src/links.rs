@@ -105,7 +105,8 @@ impl<D: Disk> Mirror<D> {
             Message::Status(status) => {
                 self.must_decide = true;
                 link.status = Some(status.clone());
-                self.on_rumour(status)
+                self.on_rumour(status.clone())?;
+                self.drop_deleted_snapshots(peer, &status)
             }
             Message::Handled(cost) => {
                 link.backlog = link.sent.saturating_sub(cost);
@@ -186,16 +187,20 @@ impl<D: Disk> Mirror<D> {
     }
 
     fn status(&self) -> Status {
+        let is_leading = self.primary.is_some() && self.saved.is_whole;
+        let sees_fault = self.links.open.values().any(|link| link.status.as_ref().is_some_and(|other| other.has_fault));
+        let ids = || self.store.snapshots().iter().map(|snapshot| snapshot.id).collect();
         Status {
             id: self.saved.id,
             size: self.store.size(),
             register: self.saved.register.clone(),
             group: self.register.group(),
-            is_whole: self.saved.is_whole,
+            is_whole: self.saved.has_data(),
             is_primary: self.primary.is_some(),
             has_fault: self.trouble.is_some(),
             can_follow: self.can_follow(),
             has_marks: !self.store.marked().is_clear(),
+            snapshots: (is_leading && sees_fault).then(ids),
         }
     }
 

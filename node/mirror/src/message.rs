@@ -98,6 +98,9 @@ pub(crate) struct Status {
     pub has_fault: bool,
     pub can_follow: bool,
     pub has_marks: bool,
+    /// The IDs of the primary's snapshots, while another copy has a fault.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<Vec<u64>>,
 }
 
 /// An element of the primary's stream. A secondary applies them in order. The stream ends with its link.
@@ -203,8 +206,18 @@ mod tests {
 
         let regions = || Regions::of(&[0, 2].into_iter().collect());
         let (is_whole, is_primary, has_fault, can_follow, has_marks) = (true, true, true, true, true);
-        let status =
-            Status { id: 2, size: 3, register, group: Some(9), is_whole, is_primary, has_fault, can_follow, has_marks };
+        let status = Status {
+            id: 2,
+            size: 3,
+            register,
+            group: Some(9),
+            is_whole,
+            is_primary,
+            has_fault,
+            can_follow,
+            has_marks,
+            snapshots: None,
+        };
         let snapshots = vec![SnapshotInfo { id: 6, label: "a".into(), size: 3 }];
         let begin = Begin {
             epoch: 2,

@@ -68,6 +68,8 @@ pub(crate) struct Saved {
     pub id: u64,
     /// Whether the copy has formatted the volume or finished a resync. Until then its name in the register means nothing.
     pub is_whole: bool,
+    /// Whether a resync has changed the copy while it was not in sync, and has not ended. It then mixes two states.
+    pub is_inconsistent: bool,
     /// The newest register that the copy has seen. It follows no other primary.
     pub register: Option<Register>,
     /// The IDs of the copies that have taken part whenever this copy cleared marks. Two copies that are in each other's
@@ -78,6 +80,44 @@ pub(crate) struct Saved {
     pub scrub: Scrub,
     /// The region at which an unfinished scrub continues.
     pub scrub_from: Option<u64>,
+}
+
+impl Saved {
+    fn of<D: Disk>(store: &Store<D>) -> store::Result<Option<Self>> {
+        match store.state() {
+            [] => Ok(None),
+            state => {
+                codec::decode(state).map(Some).map_err(|error| Error::Failed(format!("the copy's state is {error}")))
+            }
+        }
+    }
+
+    /// Whether the copy holds a state that the volume once had.
+    pub fn has_data(&self) -> bool {
+        self.is_whole && !self.is_inconsistent
+    }
+}
+
+/// What the files of a copy hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Content {
+    /// The copy has never received the whole volume.
+    Incomplete,
+    /// A resync was interrupted, and has left a mixture of old and new blocks.
+    Inconsistent,
+    /// A state that the volume once had. It need not be the newest.
+    Consistent,
+}
+
+impl Content {
+    pub fn of<D: Disk>(store: &Store<D>) -> store::Result<Self> {
+        Ok(match Saved::of(store)? {
+            Some(saved) if saved.has_data() => Self::Consistent,
+            Some(saved) if saved.is_whole => Self::Inconsistent,
+            _ => Self::Incomplete,
+        })
+    }
 }
 
 /// Why the copy's disk cannot serve.
@@ -95,10 +135,7 @@ pub(crate) enum Trouble {
 impl<D: Disk> Mirror<D> {
     /// Starts a copy. A new store, whose state is empty, takes `random` as its identity.
     pub fn open(me: PeerId, store: Store<D>, random: u64, now: Now, bug: Option<InjectedBug>) -> store::Result<Self> {
-        let saved = match store.state() {
-            [] => Saved { id: random, ..Saved::default() },
-            state => codec::decode(state).map_err(|error| Error::Failed(format!("the copy's state is {error}")))?,
-        };
+        let saved = Saved::of(&store)?.unwrap_or(Saved { id: random, ..Saved::default() });
         let mut mirror = Self {
             me,
             trouble: (!store.has_reserve()?).then_some(Trouble::Full { retry_at: 0 }),

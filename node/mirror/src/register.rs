@@ -197,6 +197,7 @@ impl<D: Disk> Mirror<D> {
         let was_formatting = self.saved.register.as_ref().is_some_and(|known| known.epoch == FORMAT_EPOCH);
         if was_formatting && value.primary != self.me {
             self.saved.is_whole = false;
+            self.saved.is_inconsistent = false;
         }
         self.saved.register = Some(value);
         self.save()

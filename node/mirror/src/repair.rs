@@ -182,7 +182,13 @@ impl<D: Disk> Mirror<D> {
         if self.store.needs_tidying() && self.now >= self.repairs.tidy_at {
             self.repairs.tidy_at = self.now + self.pause_ms();
             match self.store.tidy() {
-                Err(Error::Full) => self.repairs.tidy_at = self.now + RETRY_MS,
+                Err(Error::Full) => {
+                    self.repairs.tidy_at = self.now + RETRY_MS;
+                    // A merge copies a region before it frees one. A mounted volume needs the reserve for its tasks.
+                    if self.trouble.is_some() && !self.front.is_attached() {
+                        self.store.release_reserve()?;
+                    }
+                }
                 other => return other,
             }
         }

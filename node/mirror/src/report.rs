@@ -31,7 +31,8 @@ impl<D: Disk> Mirror<D> {
             (None, None, Some(_)) => Role::Secondary,
             (None, None, None) => Role::Waiting,
         };
-        report.is_formatted = self.saved.is_whole;
+        report.is_formatted = self.saved.has_data();
+        report.is_inconsistent = self.saved.is_inconsistent;
         report.is_mounted = self.is_serving();
         if let (Some(primary), Some(known)) = (&self.primary, &self.saved.register) {
             let behind = self.streams().filter(|(peer, stream)| stream.flushed == 0 || !known.in_sync.contains(peer));

@@ -20,6 +20,8 @@ const ROLLBACK_GAP: u64 = 1 << 20;
 const ROLLED_BACK: &str = "the lock group was replaced, and not all copies answer; start their machines, or run \
                            `rialto volume promote --accept-data-loss`";
 const NO_DATA: &str = "this copy has no data; promote another one, or restore a backup";
+const INCONSISTENT: &str = "this copy is inconsistent, because its resync was interrupted; promote another one, or restore \
+                            a backup";
 const OUT_OF_SYNC: &str = "this copy is not in sync; start the machine of one that is, or run `rialto volume promote \
                            --accept-data-loss`";
 const HAS_FAULT: &str = "this copy's disk is full or has failed; free space, or promote another copy";
@@ -42,7 +44,8 @@ pub(crate) enum Plan {
 
 impl<D: Disk> Mirror<D> {
     pub(crate) fn become_primary(&mut self, register: &Register) {
-        if self.has_failed() {
+        // A resync can begin while the swap is under way.
+        if self.has_failed() || self.saved.is_inconsistent {
             return;
         }
         self.stop_following();
@@ -183,11 +186,12 @@ impl<D: Disk> Mirror<D> {
                 Plan::Stay
             };
         }
-        let has_data = self.saved.is_whole || self.has_bug(InjectedBug::PromoteEmpty);
+        let has_data = self.saved.has_data() || self.has_bug(InjectedBug::PromoteEmpty);
+        let lack = if self.saved.is_inconsistent { INCONSISTENT } else { NO_DATA };
         if is_named {
             return match self.successor(known) {
                 Some(to) if !has_data || self.trouble.is_some() => Plan::Swap(self.hand_over(known, to)),
-                _ if !has_data => Plan::Wait(NO_DATA),
+                _ if !has_data => Plan::Wait(lack),
                 _ if self.has_failed() => Plan::Wait(HAS_FAULT),
                 // The links may not be open yet, so the other copies get their time to answer.
                 _ => claim(self.next_epoch(known), known.in_sync.clone()),
@@ -198,7 +202,7 @@ impl<D: Disk> Mirror<D> {
         if known.epoch > epoch {
             Plan::Stay
         } else if !has_data {
-            Plan::Wait(NO_DATA)
+            Plan::Wait(lack)
         } else if self.trouble.is_some() {
             Plan::Wait(HAS_FAULT)
         } else if !is_in_sync && !accept_data_loss && !self.has_bug(InjectedBug::PromoteOutOfSync) {
@@ -239,14 +243,14 @@ impl<D: Disk> Mirror<D> {
             let is_current = self.primary.is_none() || self.stream(*peer).is_some_and(|stream| stream.flushed > 0);
             known.in_sync.contains(peer) && self.is_fit(*peer) && is_current
         };
-        let must_leave = !self.saved.is_whole || self.trouble.is_some() && !self.has_bug(InjectedBug::StayWhenFull);
+        let must_leave = !self.saved.has_data() || self.trouble.is_some() && !self.has_bug(InjectedBug::StayWhenFull);
         let volunteers = known.in_sync.iter().copied().filter(|_| must_leave);
         self.ordered_successor(known).into_iter().chain(volunteers).find(is_ready)
     }
 
     fn hand_over(&self, known: &Register, to: PeerId) -> Register {
         let mut in_sync = known.in_sync.clone();
-        if !self.saved.is_whole || self.trouble.is_some() {
+        if !self.saved.has_data() || self.trouble.is_some() {
             in_sync.remove(&self.me);
         }
         next_value(known, self.next_epoch(known), to, in_sync)

@@ -372,6 +372,62 @@ fn an_interrupted_resync_resumes() {
     });
 }
 
+/// Machine 1 has missed a change of every block, and has received about half of them since.
+fn half_resynced(bug: Option<InjectedBug>) -> Verdict<World> {
+    let mut world = filled(2, 200, bug)?;
+    world.inject(PowerLoss, 1, 20_000);
+    commit(&mut world, 0, 1)?;
+    (2..200).rev().try_for_each(|block| commit(&mut world, 0, block))?;
+    commit(&mut world, 0, 1)?;
+    world.inject(SlowLinks, 1, 2 * MINUTE);
+    world.until(2 * MINUTE, "half of the resync", |world| world.report(0).resyncing.values().any(|done| *done > 40))?;
+    Ok(world)
+}
+
+#[test]
+fn a_copy_in_the_middle_of_a_resync_is_not_promoted_even_after_a_restart() {
+    catches(OfferInconsistent, "mixes two states", |bug| {
+        let mut world = half_resynced(bug)?;
+        world.inject(PowerLoss, 0, MINUTE);
+        world.inject(Kill, 1, 0);
+        promote(&mut world, 1, true);
+        world.run(9_000)?;
+        assert!(world.serving().is_none() && is_blocked_by(&world, 1, "inconsistent"));
+        assert!(world.report(1).is_inconsistent && !world.report(1).is_formatted);
+        world.finish()?;
+        assert!(world.is_healthy() && !world.report(1).is_inconsistent);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_copy_whose_resync_has_changed_nothing_yet_keeps_its_older_data() -> Verdict {
+    let mut world = filled(2, 31, None)?;
+    world.inject(PowerLoss, 1, 10_000);
+    commit(&mut world, 0, 2)?;
+    world.until(MINUTE, "the stream", |world| world.report(1).role == Role::Secondary && world.marks(1) > 0)?;
+    world.inject(PowerLoss, 0, MINUTE);
+    promote(&mut world, 1, true);
+    world.until(10_000, "the promotion", |world| world.serving() == Some(1))?;
+    world.finish()
+}
+
+#[test]
+fn a_copy_stays_consistent_between_its_resync_and_its_admission() {
+    catches(OvertakeFlushes, "mixes two states", |bug| {
+        let mut world = filled(2, 31, bug)?;
+        world.inject(PowerLoss, 1, 10_000);
+        commit(&mut world, 0, 2)?;
+        world.inject(SlowDisk, 1, MINUTE);
+        world.has_load = true;
+        while world.in_sync().len() < 2 {
+            world.run(5)?;
+            world.check_older_copies()?;
+        }
+        Ok(())
+    });
+}
+
 #[test]
 fn a_resync_slows_down_while_tasks_use_the_volume() -> Verdict {
     let duration = |has_load| {
@@ -430,6 +486,31 @@ fn a_full_secondary_leaves_the_set_until_it_has_room() -> Verdict {
     assert_eq!((world.pending(0), world.in_sync()), (0, vec![0]));
     assert_eq!(world.report(1).fault, Some(copies::Fault::DiskFull));
     world.finish()
+}
+
+#[test]
+fn deleting_snapshots_gives_a_full_secondary_room() {
+    // Without the oldest snapshot, the copy must merge the others into that one.
+    for kept in [0, 1] {
+        catches(KeepDeletedSnapshots, "the recovery", |bug| {
+            let mut world = filled(2, 31, bug)?;
+            for first in [2, 1, 1, 1] {
+                world.snapshot(0)?;
+                world.write(0, first..31, false)?;
+                commit(&mut world, 0, 30)?;
+            }
+            world.inject(FullDisk, 1, 10 * MINUTE);
+            world.snapshot(0)?;
+            commit(&mut world, 0, 2)?;
+            assert_eq!(world.report(1).fault, Some(copies::Fault::DiskFull));
+            for snapshot in world.report(0).snapshots.clone().into_iter().skip(kept) {
+                world.delete_snapshot(0, snapshot.id)?;
+            }
+            world.until(MINUTE, "the recovery", World::is_healthy)?;
+            assert_eq!(world.report(1).snapshots.len(), kept);
+            world.finish()
+        });
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::register::Register;
+use crate::base::codec::is_default;
 use crate::base::ids::PeerId;
 
 /// The maximum number of copies that a user can ask for. A move or a replacement adds one for a time.
@@ -89,8 +90,11 @@ pub struct CopyReport {
     /// The newest value of the register that the copy has seen.
     pub register: Option<Register>,
     pub role: Role,
-    /// Whether the volume's file system exists.
+    /// Whether the copy has the volume's file system, in a state that once existed.
     pub is_formatted: bool,
+    /// Whether an unfinished resync has mixed old and new blocks. Such a copy does not count as formatted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_inconsistent: bool,
     /// Whether the volume is mounted on this machine, so that tasks can start.
     pub is_mounted: bool,
     /// On the primary, the copies that it is bringing in sync, each with its progress in percent.
@@ -111,6 +115,24 @@ pub struct CopyReport {
     pub is_outdated: bool,
     /// On the primary, whether the volume holds the write-ahead log of an SQLite database.
     pub has_sqlite_wal: bool,
+    /// On the primary, the room in the file system. It is all zeros if the process does not measure it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub room: Room,
+    /// On the primary, whether the file system has damage that the check before its mount did not repair.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_repair: bool,
+}
+
+/// How much a file system can hold, and how much of that is used.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Room {
+    /// The space for files, in bytes.
+    pub bytes: u64,
+    pub bytes_percent: u8,
+    /// Each file, directory and symlink takes one inode.
+    pub inodes_percent: u8,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

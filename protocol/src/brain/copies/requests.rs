@@ -53,6 +53,12 @@ pub(crate) fn plan_promotion(
     match (is_up(&peer), &record.report) {
         (false, _) => return refuse("that machine is down"),
         (_, report) if report.fault.is_some() => return refuse("it has a fault; see `rialto status`"),
+        (_, report) if report.is_inconsistent => {
+            return refuse(
+                "it is inconsistent until its resync ends, with a mixture of old and new blocks; wait for a machine with \
+                 a copy in sync, or restore a backup",
+            );
+        }
         (_, report) if !report.is_formatted => return refuse("it has not received the data"),
         _ if peer == primary => return Ok(peer),
         _ => {}
