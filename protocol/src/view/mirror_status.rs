@@ -15,7 +15,7 @@ use crate::brain::volumes;
 use crate::ledger::index::copies::BlockVolume;
 use crate::membership::State;
 use crate::model::Volume;
-use crate::model::copies::{CopyReport, Fault};
+use crate::model::copies::{CopyReport, Fault, Room};
 use crate::model::copy_records::ConversionPhase;
 use crate::model::format::count;
 use crate::model::namespace::{cli_for, unqualify};
@@ -24,6 +24,8 @@ use crate::model::namespace::{cli_for, unqualify};
 const REMARKS_MAX: usize = 20;
 /// The maximum number of machines for which a message says why they get no copy.
 const OBSTACLES_MAX: usize = 3;
+/// The use of a file system's space or inodes from which it is a problem, in percent.
+const FULL_PERCENT: u8 = 90;
 
 impl View<'_> {
     /// The state of the volume with this ID and stored name. `None` unless it is a block volume that is in use.
@@ -159,10 +161,9 @@ impl View<'_> {
                 None => format!("the copy on {machine} takes over"),
             };
         }
-        let mut others = block.copies().filter(|(machine, record)| {
-            *machine != block.primary() && !self.is_copy_down(machine) && record.report.is_formatted
-        });
-        match (others.next(), self.pinning_volume(id)) {
+        let others =
+            || block.copies().filter(|(machine, _)| *machine != block.primary() && !self.is_copy_down(machine));
+        match (others().find(|(_, record)| record.report.is_formatted), self.pinning_volume(id)) {
             (Some(_), Some(plain)) => {
                 format!("no copy takes over, because its tasks also need volume {}", unqualify(&plain).1)
             }
@@ -172,7 +173,14 @@ impl View<'_> {
                 self.name_of(&behind)
             ),
             (None, _) => {
-                format!("no other copy is up; `{cli} volume restore {name} --from ID` continues from a backup")
+                let cause = match others().find(|(_, record)| record.report.is_inconsistent) {
+                    Some((machine, _)) => format!(
+                        "the copy on {} is inconsistent, because its resync was interrupted",
+                        self.name_of(&machine)
+                    ),
+                    None => "no other copy is up".into(),
+                };
+                format!("{cause}; `{cli} volume restore {name} --from ID` continues from a backup")
             }
         }
     }
@@ -228,6 +236,9 @@ fn copy_problem(row: &CopyRow, report: &CopyReport) -> String {
         ("down", _) => format!("{machine} is down"),
         #[deny(clippy::wildcard_enum_match_arm)]
         (_, Some(fault)) => match fault {
+            Fault::DiskFull if !report.snapshots.is_empty() => {
+                format!("the disk of {machine} is full, and deleting the volume's snapshots frees space")
+            }
             Fault::DiskFull => format!("the disk of {machine} is full"),
             Fault::Missing => format!("the files of the copy on {machine} are missing"),
             Fault::Failed(reason) => format!("the copy on {machine} has failed: {reason}"),
@@ -242,6 +253,22 @@ fn copy_problem(row: &CopyRow, report: &CopyReport) -> String {
 fn minor_problems(stored: &str, block: &BlockVolume, status: &MirrorStatus) -> Vec<String> {
     let (name, cli) = (unqualify(stored).1, cli_for(unqualify(stored).0));
     let mut problems = Vec::from_iter(block.layout().hold.clone());
+    if let Some(record) = block.copy(&block.primary()) {
+        let remedy = if block.layout().grows { "delete files" } else { "delete files, or raise its `size`" };
+        let Room { bytes_percent, inodes_percent, .. } = record.report.room;
+        if bytes_percent >= FULL_PERCENT {
+            problems.push(format!("uses {bytes_percent}% of its space; {remedy}"));
+        }
+        if inodes_percent >= FULL_PERCENT {
+            problems.push(format!("uses {inodes_percent}% of its inodes, which limit the number of files; {remedy}"));
+        }
+        if record.report.needs_repair {
+            problems.push(format!(
+                "has a damaged file system that e2fsck does not repair unattended; save its files with `{cli} volume \
+                 backup {name} FILE`, remove the volume, and restore them or an earlier backup"
+            ));
+        }
+    }
     for copy in &status.copies {
         if let Some(scrub) = copy.scrub.as_ref().filter(|scrub| scrub.damaged > 0) {
             problems.push(format!(

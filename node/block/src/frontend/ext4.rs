@@ -80,12 +80,12 @@ impl Superblock {
 
 /// Repairs a file system that is marked as damaged. Grows it to `size` if that is impossible once it is mounted.
 ///
-/// If either fails, the mount still follows, so that users can read their files.
-pub(super) fn prepare(device: &Path, size: u64) -> io::Result<()> {
+/// If either fails, the mount still follows, so that users can read their files. Returns whether damage remains.
+pub(super) fn prepare(device: &Path, size: u64) -> io::Result<bool> {
     let found = Superblock::read(device)?;
     let must_grow = found.bytes + UNUSED_END_MAX <= size && !may_grow_mounted();
     if !found.is_marked_damaged && !must_grow {
-        return Ok(());
+        return Ok(false);
     }
     // resize2fs sets the mark while it works. The repair of an interrupted growth touches no file, but e2fsck does not
     // count it among the automatic ones.
@@ -94,7 +94,12 @@ pub(super) fn prepare(device: &Path, size: u64) -> io::Result<()> {
     if let Err(error) = checked.and_then(|()| if must_grow { run("resize2fs", &["-f"], device, 0) } else { Ok(()) }) {
         tracing::warn!(%error, "cannot check or grow the file system");
     }
-    Ok(())
+    Ok(Superblock::read(device)?.is_marked_damaged)
+}
+
+/// Makes every repair that e2fsck proposes.
+pub(super) fn repair(device: &Path) -> io::Result<()> {
+    run("e2fsck", &["-f", "-y"], device, 3)
 }
 
 fn may_grow_mounted() -> bool {

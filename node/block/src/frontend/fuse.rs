@@ -53,19 +53,41 @@ impl Drop for ReadDone {
 /// The answer to a write, a discard or a flush.
 pub struct Done {
     reply: Option<Reply>,
-    has_failed: Arc<AtomicBool>,
+    answers: Arc<Answers>,
+}
+
+/// What the device has answered.
+#[derive(Default)]
+struct Answers {
+    has_failed: AtomicBool,
+    /// The number of writes and discards, and how many of them a flush has covered.
+    changes: AtomicU64,
+    flushed: AtomicU64,
 }
 
 enum Reply {
     Written(ReplyWrite, u32),
-    Empty(ReplyEmpty),
+    Discarded(ReplyEmpty),
+    /// It covers this number of changes.
+    Flushed(ReplyEmpty, u64),
 }
 
 impl Done {
     pub fn ok(mut self) {
+        // A change must be counted before the kernel can send a flush for it.
         match self.reply.take() {
-            Some(Reply::Written(reply, length)) => reply.written(length),
-            Some(Reply::Empty(reply)) => reply.ok(),
+            Some(Reply::Written(reply, length)) => {
+                self.answers.changes.fetch_add(1, Ordering::SeqCst);
+                reply.written(length);
+            }
+            Some(Reply::Discarded(reply)) => {
+                self.answers.changes.fetch_add(1, Ordering::SeqCst);
+                reply.ok();
+            }
+            Some(Reply::Flushed(reply, changes)) => {
+                self.answers.flushed.fetch_max(changes, Ordering::SeqCst);
+                reply.ok();
+            }
             None => {}
         }
     }
@@ -77,10 +99,10 @@ impl Done {
 impl Drop for Done {
     fn drop(&mut self) {
         let Some(reply) = self.reply.take() else { return };
-        self.has_failed.store(true, Ordering::Relaxed);
+        self.answers.has_failed.store(true, Ordering::Relaxed);
         match reply {
             Reply::Written(reply, _) => reply.error(Errno::EIO),
-            Reply::Empty(reply) => reply.error(Errno::EIO),
+            Reply::Discarded(reply) | Reply::Flushed(reply, _) => reply.error(Errno::EIO),
         }
     }
 }
@@ -89,7 +111,7 @@ impl Drop for Done {
 pub(super) struct Gate {
     device: RwLock<Option<Arc<dyn Device>>>,
     size: AtomicU64,
-    has_failed: Arc<AtomicBool>,
+    answers: Arc<Answers>,
 }
 
 impl Gate {
@@ -99,7 +121,7 @@ impl Gate {
     }
 
     pub fn has_failed(&self) -> bool {
-        self.has_failed.load(Ordering::Relaxed)
+        self.answers.has_failed.load(Ordering::Relaxed)
     }
 
     pub fn grow(&self, size: u64) {
@@ -114,7 +136,7 @@ impl Gate {
     }
 
     fn done(&self, reply: Reply) -> Done {
-        Done { reply: Some(reply), has_failed: self.has_failed.clone() }
+        Done { reply: Some(reply), answers: self.answers.clone() }
     }
 }
 
@@ -129,7 +151,7 @@ impl FuseFile {
     pub fn serve(device: Arc<dyn Device>, size: u64) -> io::Result<Self> {
         let channel = open_channel()?;
         let mount = create_mount(&channel).map_err(context("cannot create a FUSE file"))?;
-        let gate = Arc::new(Gate { device: RwLock::new(Some(device)), size: size.into(), has_failed: Arc::default() });
+        let gate = Arc::new(Gate { device: RwLock::new(Some(device)), size: size.into(), answers: Arc::default() });
         let mut config = fuser::Config::default();
         config.n_threads = Some(THREADS);
         // The kernel admits only this process's user.
@@ -293,10 +315,15 @@ impl fuser::Filesystem for Server {
         }
     }
 
+    /// ext4 sends a flush for every `syncfs`. One without changes stays here, so an idle volume never waits for its copies.
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        let done = self.0.done(Reply::Empty(reply));
-        if let Some(device) = self.0.device_for(0, 0) {
-            device.flush(done);
+        let changes = self.0.answers.changes.load(Ordering::SeqCst);
+        let is_flushed = self.0.answers.flushed.load(Ordering::SeqCst) >= changes && !self.0.has_failed();
+        let done = self.0.done(Reply::Flushed(reply, changes));
+        match self.0.device_for(0, 0) {
+            Some(_) if is_flushed => done.ok(),
+            Some(device) => device.flush(done),
+            None => done.fail(),
         }
     }
 
@@ -310,7 +337,7 @@ impl fuser::Filesystem for Server {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let done = self.0.done(Reply::Empty(reply));
+        let done = self.0.done(Reply::Discarded(reply));
         let zeroing = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE;
         match self.0.device_for(offset, length) {
             Some(device) if mode & zeroing.bits() != 0 => device.discard(offset, length, done),

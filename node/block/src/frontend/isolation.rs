@@ -27,13 +27,19 @@ pub(super) fn isolated<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> 
 fn isolated_while<T: Send>(work: impl FnOnce() -> io::Result<T> + Send, meanwhile: impl FnOnce()) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("volume-mount".into()).spawn_scoped(scope, || {
-            // SAFETY: the call closes descriptors only in this thread's new table, and `work` uses none of them.
-            Errno::result(unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_UNSHARE) })?;
+            isolate()?;
             work()
         })?;
         meanwhile();
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
+}
+
+/// Leaves a new thread only the standard streams. It must not use a descriptor of another thread afterwards.
+pub(super) fn isolate() -> io::Result<()> {
+    // SAFETY: the call closes descriptors only in this thread's new table, and the thread uses none of them.
+    Errno::result(unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_UNSHARE) })?;
+    Ok(())
 }
 
 /// A reference to a mount, in the same descriptor table as `/dev/fuse`.

@@ -12,6 +12,7 @@
 //! | `ext4` | Formats, checks, grows, freezes and trims the file system |
 //! | `mount_point` | Removes stale mounts, and shows a mount in another mount namespace |
 //! | `isolation` | Keeps the process killable while it waits for its own device |
+//! | `write_back` | Bounds the age of unflushed writes |
 //! | `sqlite` | Finds the write-ahead logs of SQLite |
 //! | `support` | Checks that this machine can mount block volumes |
 
@@ -24,6 +25,7 @@ mod sqlite;
 mod support;
 #[cfg(test)]
 mod tests;
+mod write_back;
 
 use std::fs::{self, File};
 use std::io;
@@ -37,7 +39,9 @@ use fuse::{FuseFile, Gate};
 use isolation::{Pin, isolated};
 use loop_device::LoopDevice;
 pub use mount_point::{clear, show};
+use rialto_data::model::copies::Room;
 pub use support::probe;
+use write_back::WriteBack;
 
 /// The sector size. The offset and the length of every request are multiples of it.
 pub const SECTOR: u64 = 4096;
@@ -75,6 +79,10 @@ pub struct Options {
     pub sync: bool,
     /// Never writes to the device. The image must come from [`Mounted::while_frozen`], since no journal is replayed.
     pub read_only: bool,
+    /// Flushes the file system every second.
+    pub write_back: bool,
+    /// Lets e2fsck make every repair first, also those that drop files.
+    pub repair: bool,
 }
 
 /// The space of a file system, in bytes. Its own structures count in neither field.
@@ -83,6 +91,20 @@ pub struct Options {
 pub struct Usage {
     pub used: u64,
     pub available: u64,
+    pub used_inodes: u64,
+    pub available_inodes: u64,
+}
+
+impl Usage {
+    /// The same in the form of a copy's report.
+    pub(crate) fn room(self) -> Room {
+        let percent = |used: u64, available: u64| (used * 100).checked_div(used + available).unwrap_or(0) as u8;
+        let mut room = Room::default();
+        room.bytes = self.used + self.available;
+        room.bytes_percent = percent(self.used, self.available);
+        room.inodes_percent = percent(self.used_inodes, self.available_inodes);
+        room
+    }
 }
 
 /// A mounted device. Dropping it fails all further I/O and removes the mount without flushing it; the drop waits until
@@ -94,6 +116,8 @@ pub struct Mounted {
     gate: Arc<Gate>,
     loop_number: u32,
     errors_at_mount: u64,
+    needs_repair: bool,
+    write_back: Option<WriteBack>,
 }
 
 /// Mounts `device` at the directory `at`, which it creates. It first removes a stale mount there, and repairs a file
@@ -104,16 +128,19 @@ pub fn mount(device: Arc<dyn Device>, at: &Path, options: Options) -> io::Result
     let (gate, source) = (file.gate(), file.path());
     let mounted = isolated(|| {
         let device = LoopDevice::attach(&source, options.read_only)?;
+        let mut needs_repair = false;
         if options.format {
             ext4::format(&device.path())?;
+        } else if options.repair {
+            ext4::repair(&device.path())?;
         } else if !options.read_only {
-            ext4::prepare(&device.path(), options.size)?;
+            needs_repair = ext4::prepare(&device.path(), options.size)?;
         }
         fs::DirBuilder::new().recursive(true).mode(0o711).create(at)?;
         ext4::mount(&device.path(), at, options)?;
-        Ok(device.number())
+        Ok((device.number(), needs_repair))
     });
-    let (loop_number, pin) = match mounted.and_then(|number| Ok((number, Pin::open(at)?))) {
+    let ((loop_number, needs_repair), pin) = match mounted.and_then(|found| Ok((found, Pin::open(at)?))) {
         Ok(mounted) => mounted,
         Err(error) => {
             gate.close();
@@ -122,7 +149,9 @@ pub fn mount(device: Arc<dyn Device>, at: &Path, options: Options) -> io::Result
         }
     };
     let errors_at_mount = ext4::errors(loop_number);
-    let mounted = Mounted { at: at.into(), parts: Some((file, pin)), gate, loop_number, errors_at_mount };
+    let parts = Some((file, pin));
+    let mut mounted =
+        Mounted { at: at.into(), parts, gate, loop_number, errors_at_mount, needs_repair, write_back: None };
     if options.format {
         mounted.with_root(|root| {
             fs::set_permissions(root, fs::Permissions::from_mode(0o711))?;
@@ -134,6 +163,9 @@ pub fn mount(device: Arc<dyn Device>, at: &Path, options: Options) -> io::Result
         && let Err(error) = mounted.with_root(|root| ext4::grow_mounted(root, options.size))
     {
         tracing::warn!(%error, "cannot grow the file system");
+    }
+    if options.write_back {
+        mounted.write_back = Some(WriteBack::start(mounted.parts()?.1.path())?);
     }
     Ok(mounted)
 }
@@ -173,6 +205,9 @@ impl Mounted {
 
     fn detach(&mut self, patience: Duration) {
         let Some((file, pin)) = self.parts.take() else { return };
+        if let Some(write_back) = self.write_back.take() {
+            write_back.stop();
+        }
         if let Err(error) = clear(&self.at) {
             tracing::warn!(%error, "cannot remove a mount");
         }
@@ -193,7 +228,17 @@ impl Mounted {
     pub fn usage(&self) -> io::Result<Usage> {
         let found = nix::sys::statvfs::fstatvfs(&self.parts()?.1)?;
         let bytes = |blocks: u64| blocks * found.fragment_size();
-        Ok(Usage { used: bytes(found.blocks() - found.blocks_free()), available: bytes(found.blocks_available()) })
+        Ok(Usage {
+            used: bytes(found.blocks() - found.blocks_free()),
+            available: bytes(found.blocks_available()),
+            used_inodes: found.files() - found.files_free(),
+            available_inodes: found.files_free(),
+        })
+    }
+
+    /// Whether the check before the mount has left damage, because its repair needs an administrator's decision.
+    pub fn needs_repair(&self) -> bool {
+        self.needs_repair
     }
 
     /// Whether a write has failed or ext4 has found damage. Only a new mount makes the file system writable again. Does

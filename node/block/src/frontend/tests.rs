@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::FileExt;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
@@ -123,6 +124,66 @@ fn flushed_writes_survive_a_power_cut_and_all_survive_an_unmount() {
     drop(mounted);
     let mounted = mount(device.after_power_cut(), &at, options(10 << 30, false)).unwrap();
     assert_eq!(read(&mounted, "cached"), b"3");
+}
+
+#[test]
+fn writes_without_fsync_become_durable_and_an_idle_file_system_sends_no_flush() {
+    let Some((dir, at)) = place() else { return };
+    let device = Arc::new(Memory::default());
+    let mounted = mount(device.clone(), &at, Options { write_back: true, ..options(SIZE, true) }).unwrap();
+    write(&mounted, "upload", &[9; 100_000], false).unwrap();
+    // The kernel alone would keep the data for 30 s.
+    let is_durable = (0..40).any(|_| {
+        std::thread::sleep(Duration::from_millis(500));
+        let after_cut = mount(device.after_power_cut(), &dir.path().join("cut"), options(SIZE, false)).unwrap();
+        after_cut.with_root(|root| fs::read(root.join("data/upload"))).is_ok_and(|found| found == [9; 100_000])
+    });
+    assert!(is_durable);
+
+    mounted.with_root(ext4::sync).unwrap();
+    // A flush that reached the device would never return.
+    device.state().waiting = Some(Vec::new());
+    std::thread::scope(|scope| {
+        let idle = scope.spawn(|| mounted.with_root(ext4::sync));
+        while !idle.is_finished() && device.state().waiting.as_ref().is_some_and(Vec::is_empty) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        let waiting = device.state().waiting.take().unwrap();
+        assert!(waiting.is_empty());
+    });
+    mounted.unmount().unwrap();
+}
+
+#[test]
+fn a_file_system_without_free_inodes_is_full() {
+    let Some((_dir, at)) = place() else { return };
+    let mounted = mount(Arc::new(Memory::default()), &at, options(16 << 20, true)).unwrap();
+    let error = (0..).find_map(|number: u32| write(&mounted, &number.to_string(), b"", false).err()).unwrap();
+    let room = mounted.usage().unwrap().room();
+    assert_eq!((error.kind(), room.inodes_percent), (io::ErrorKind::StorageFull, 100));
+    assert!(room.bytes_percent < 10 && room.bytes > 8 << 20, "{room:?}");
+}
+
+#[test]
+fn damage_that_needs_an_administrator_is_reported() {
+    let Some((dir, at)) = place() else { return };
+    let device = Arc::new(Memory::default());
+    let mounted = mount(device.clone(), &at, options(SIZE, true)).unwrap();
+    write(&mounted, "kept", b"1", true).unwrap();
+    mounted.unmount().unwrap();
+    let image = dir.path().join("image");
+    let file = File::create(&image).unwrap();
+    file.set_len(SIZE).unwrap();
+    device.state().written.iter().for_each(|(at, sector)| file.write_all_at(sector, *at).unwrap());
+    // The file loses its name, and the kernel has noted an error.
+    for change in ["unlink data/kept", "ssv state 3", "ssv error_count 1"] {
+        let debugfs = Command::new(ext4::program("debugfs").unwrap()).args(["-w", "-R", change]).arg(&image).output();
+        assert!(debugfs.unwrap().status.success());
+    }
+    let sectors: Sectors =
+        (0..).step_by(SECTOR as usize).zip(fs::read(image).unwrap().chunks(SECTOR as usize).map(Arc::from)).collect();
+    assert!(mount(Memory::with(sectors), &at, options(SIZE, false)).unwrap().needs_repair());
+    assert!(!mount(device, &at, options(SIZE, false)).unwrap().needs_repair());
 }
 
 #[test]

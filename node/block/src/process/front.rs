@@ -177,7 +177,8 @@ impl Driver {
     }
 
     fn mount(&'static self, size: u64, format: bool) -> io::Result<Mount> {
-        let options = Options { size, format, sync: self.engine.is_sync_always(), ..Options::default() };
+        let options =
+            Options { size, format, sync: self.engine.is_sync_always(), write_back: !format, ..Options::default() };
         let mounted = frontend::mount(Arc::new(Image(self)), &self.layout.mount_point(), options)?;
         let now = Instant::now();
         let mut search_periods = SEARCH_PERIODS;
@@ -211,7 +212,9 @@ impl Driver {
             return self.input(Input::Remount);
         }
         if let Some(size) = mount.pending_size {
-            let is_nearly_full = mount.mounted.usage().is_ok_and(|usage| usage.available < usage.used / 20);
+            let is_nearly_full = mount.mounted.usage().is_ok_and(|usage| {
+                usage.available < usage.used / 20 || usage.available_inodes < usage.used_inodes / 20
+            });
             if is_nearly_full || !self.front.is_used(mount) {
                 return self.mount_again(slot, size);
             }
@@ -242,8 +245,13 @@ impl Driver {
     }
 
     fn measure(&self, mount: Option<&Mount>) {
-        if let Some(Ok(usage)) = mount.map(|mount| mount.mounted.usage()) {
-            self.outbox.reports(|reports| reports.used = usage.used);
+        let Some(Mount { mounted, .. }) = mount else { return };
+        if let Ok(usage) = mounted.usage() {
+            self.outbox.reports(|reports| {
+                reports.used = usage.used;
+                reports.room = usage.room();
+                reports.needs_repair = mounted.needs_repair();
+            });
         }
     }
 

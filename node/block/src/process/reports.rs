@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rialto_data::model::copies::{Contact, CopyReport};
+use rialto_data::model::copies::{Contact, CopyReport, Room};
 
 use super::identity::Fingerprint;
 
@@ -10,6 +10,8 @@ use super::identity::Fingerprint;
 const AMOUNTS_PAUSE: Duration = Duration::from_secs(3);
 /// The smallest change of a number of bytes that is reported.
 const BYTES_MIN: u64 = 1 << 20;
+/// From this use of the space or the inodes on, each percent is reported. The growth and the warnings lie above it.
+const WATCHED_PERCENT: u8 = 75;
 
 #[derive(Default)]
 pub(super) struct Reports {
@@ -17,7 +19,9 @@ pub(super) struct Reports {
     state: Option<CopyReport>,
     fingerprint: Fingerprint,
     pub used: u64,
+    pub room: Room,
     pub has_sqlite_wal: bool,
+    pub needs_repair: bool,
     sent: Option<(CopyReport, Instant)>,
 }
 
@@ -44,6 +48,8 @@ impl Reports {
         let mut report = self.state.clone()?;
         report.contact.insert(Contact::default()).fingerprint = self.fingerprint;
         (report.used, report.has_sqlite_wal) = (self.used, self.has_sqlite_wal);
+        report.room = self.room;
+        report.needs_repair = self.needs_repair;
         if let Some((sent, at)) = &self.sent {
             let with_old_amounts = with_amounts_of(sent, report.clone());
             let is_due = now.duration_since(*at) >= AMOUNTS_PAUSE && have_amounts_moved(sent, &report);
@@ -59,6 +65,7 @@ impl Reports {
 /// The end of a scrub is no mere amount.
 fn with_amounts_of(old: &CopyReport, mut report: CopyReport) -> CopyReport {
     report.used = old.used;
+    report.room = old.room;
     for (peer, percent) in &mut report.resyncing {
         *percent = old.resyncing.get(peer).copied().unwrap_or_default();
     }
@@ -73,7 +80,10 @@ fn with_amounts_of(old: &CopyReport, mut report: CopyReport) -> CopyReport {
 fn have_amounts_moved(old: &CopyReport, new: &CopyReport) -> bool {
     // A volume grows at 80% use, so the error stays below one percent of its size.
     let differ = |old: u64, now: u64| old.abs_diff(now) >= (old / 16).min(new.size / 100).max(BYTES_MIN);
+    let matters = |old: u8, now: u8| old != now && old.max(now) >= WATCHED_PERCENT;
     differ(old.used, new.used)
+        || matters(old.room.bytes_percent, new.room.bytes_percent)
+        || matters(old.room.inodes_percent, new.room.inodes_percent)
         || old.snapshots.iter().zip(&new.snapshots).any(|(old, new)| differ(old.bytes, new.bytes))
         || (&old.resyncing, old.scrub) != (&new.resyncing, new.scrub)
 }
@@ -103,6 +113,10 @@ mod tests {
             state.resyncing.insert(PeerId([1; 32]), percent);
             reports.set_state(state.clone());
             assert_eq!(reports.take(after(at)).is_some(), is_due, "{percent}% after {at} pauses");
+        }
+        for (percent, at, is_due) in [(60, 3, false), (80, 3, true), (81, 3, false), (81, 4, true), (9, 5, true)] {
+            reports.room.inodes_percent = percent;
+            assert_eq!(reports.take(after(at)).is_some(), is_due, "{percent}% of the inodes after {at} pauses");
         }
         reports.forget_sent();
         assert!(reports.take(after(9)).is_some());

@@ -12,7 +12,7 @@ use crate::model::namespace::unqualify;
 use crate::model::options::BLOCK_SIZES;
 use crate::model::resources::DISK_BYTES;
 
-/// A volume of the default size doubles when its file system uses this percentage of it.
+/// A volume of the default size doubles when its file system uses this percentage of it, or of its inodes.
 pub(super) const GROW_PERCENT: u64 = 80;
 /// The most by which a copy rounds its size up, in bytes.
 const ROUNDING_BYTES: u64 = 4 << 20;
@@ -74,7 +74,9 @@ fn apply_settings(
         true => layout.hold = Some(format!("cannot have {} copies within its namespace's disk quota", layout.wanted)),
         false => layout.granted = layout.wanted,
     }
-    if layout.grows && report.used >= size / 100 * GROW_PERCENT {
+    // The percentage says nothing about a size to which the file system has not grown yet.
+    let lacks_inodes = u64::from(report.room.inodes_percent) >= GROW_PERCENT && report.room.bytes > size / 2;
+    if layout.grows && (report.used >= size / 100 * GROW_PERCENT || lacks_inodes) {
         size = size.saturating_mul(2);
     }
     let size = size.min(*BLOCK_SIZES.end());

@@ -7,7 +7,7 @@ use super::{OwnCopy, Review};
 use crate::base::ids::{PeerId, VolumeId};
 use crate::brain::env::Env;
 use crate::brain::volumes;
-use crate::model::copies::{CopyReport, Fault, Role};
+use crate::model::copies::{CopyReport, Fault, Role, Room};
 use crate::model::copy_records::CopyRecord;
 use crate::model::register::Register;
 
@@ -64,6 +64,7 @@ impl OwnCopy {
 fn without_amounts(report: &CopyReport) -> CopyReport {
     let mut report = report.clone();
     report.used = 0;
+    report.room = Room::default();
     report.resyncing.values_mut().for_each(|percent| *percent = 0);
     report.snapshots.iter_mut().for_each(|snapshot| snapshot.bytes = 0);
     if report.scrub.percent < 100 {
@@ -77,7 +78,7 @@ fn has_new_amounts(before: &CopyReport, after: &CopyReport) -> bool {
     let differ = |old: u64, new: u64| old.abs_diff(new) > (old / NOTICEABLE_PART).max(NOTICEABLE_BYTES);
     differ(before.used, after.used)
         || before.snapshots.iter().zip(&after.snapshots).any(|(old, new)| differ(old.bytes, new.bytes))
-        || (&before.resyncing, before.scrub) != (&after.resyncing, after.scrub)
+        || (&before.resyncing, before.scrub, before.room) != (&after.resyncing, after.scrub, after.room)
 }
 
 /// The events between two reports of this machine's copy. `former` is the other machine that was the primary.
