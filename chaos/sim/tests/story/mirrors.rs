@@ -367,6 +367,36 @@ fn a_stale_copy_is_promoted_only_on_request_and_the_name_is_never_reused() {
 }
 
 #[test]
+fn an_inconsistent_copy_is_neither_offered_nor_promoted() {
+    let mut cluster = mirrored(cluster(10, 5), db(&[("data", 2)]));
+    let (id, old, stale) = (id_of(&cluster, DATA), holder(&cluster, DATA), secondary(&cluster, DATA));
+    cluster.world.crash(stale, true);
+    cluster.run(15_000);
+    cluster.world.crash(old, true);
+    cluster.world.start(stale);
+    cluster.run(30_000);
+    assert!(cluster.view(stale).remarks().concat().contains("--accept-data-loss"));
+    cluster.world.alter_copy(stale, id, |report| (report.is_formatted, report.is_inconsistent) = (false, true));
+    cluster.run(3_000);
+    let remarks = cluster.view(stale).remarks().concat();
+    assert!(remarks.contains("is inconsistent") && !remarks.contains("--accept-data-loss"), "{remarks}");
+    assert!(promote(&mut cluster, stale, true).unwrap().contains("is inconsistent"));
+}
+
+#[test]
+fn volumes_that_one_service_ties_together_are_created_on_one_machine() {
+    for (seed, copies) in (1..=6).zip([2, 0].into_iter().cycle()) {
+        let mut cluster = cluster(seed, 4);
+        let service = |names: &[&str]| db(&Vec::from_iter(names.iter().map(|name| (*name, copies))));
+        let (first, last) = (service(&["static"]), service(&["log"]));
+        let (web, worker) = (service(&["static", "media"]), service(&["media", "log"]));
+        cluster.deploy("shop", vec![("a", first), ("b", last), ("web", web), ("worker", worker)]);
+        cluster.run(30_000);
+        assert_eq!((cluster.running("shop"), cluster.world.counts.containers), (4, 4), "SEED={seed}");
+    }
+}
+
+#[test]
 fn a_promotion_and_a_drain_switch_over_and_keep_the_copies() {
     let mut pair = ServiceSpec { replicas: 2, ..db(&[("data", 2), ("log", 2)]) };
     pair.container.mounts.volumes.iter_mut().for_each(|mount| mount.read_only = true);

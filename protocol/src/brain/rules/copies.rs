@@ -40,13 +40,20 @@ pub(in crate::brain) fn unfit_for_copies(
     creates.then(|| DeclineReason::Unsupported(format!("volumes with copies, because {reason}")))
 }
 
-/// The machine that should create a service's mirrored volume: the only voter of the lock group, without which the
-/// volume could not continue anyway.
+/// The machine that should create a service's new volume. That is the holder of a volume which another service needs
+/// together with it. For a mirror it is otherwise the only voter of the lock group, without which the volume could not
+/// continue anyway.
 pub(in crate::brain) fn preferred_primary(env: &Env, app: &AppId, service: &str) -> Option<PeerId> {
-    let voter = env.sole_voter?;
-    let mut blocks = volumes::declared_blocks(env.state.documents().get(app)?.spec.services.get(service)?);
-    let is_new = |name: &Named| !name.is_template() && volumes::holder(env, &name.stored(app)).is_none();
-    blocks.any(|(name, options, _)| options.copies > 1 && is_new(name)).then_some(voter)
+    let spec = &env.state.documents().get(app)?.spec;
+    let service = spec.services.get(service)?;
+    service.container.mounts.names(app).find(|(name, _)| volumes::holder(env, name).is_none())?;
+    let tied = volumes::tied_in_app(app, spec, service);
+    if let Some((holder, _)) = tied.iter().find_map(|name| volumes::holder(env, name)) {
+        return Some(holder);
+    }
+    let mut blocks = spec.services.values().flat_map(volumes::declared_blocks);
+    let is_tied = |name: &Named| !name.is_template() && tied.contains(&name.stored(app));
+    env.sole_voter.filter(|_| blocks.any(|(name, options, _)| options.copies > 1 && is_tied(name)))
 }
 
 /// The existing volumes that tasks tie together. They must have one primary, and should have the same machines.

@@ -45,7 +45,7 @@ impl Steward {
     }
 }
 
-/// The machines that keep anonymous volumes of these slots, or should create their block volume.
+/// The machines that keep anonymous volumes of these slots, or should create their named one.
 pub(super) fn data_holders(env: &Env, app: &AppId, name: &str, slots: &[Slot]) -> BTreeSet<PeerId> {
     let holders = slots.iter().flat_map(|slot| volumes::anonymous_holders(env, app, name, &slot.slot));
     holders.chain(rules::preferred_primary(env, app, name)).collect()

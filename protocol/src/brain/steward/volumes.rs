@@ -43,9 +43,12 @@ impl Steward {
         if new.is_empty() || env.cx.has(InjectedBug::ForgetVolumes) {
             return;
         }
+        // Tied volumes are created one after the other, so that the later ones can follow the first.
+        let mut unplaced = volumes::tied_in_app(app, spec, wanted);
+        unplaced.retain(|name| volumes::holder(env, name).is_none());
         let makes = |(app, service): (&AppId, &String)| {
             let spec = env.state.documents().get(app).and_then(|document| document.spec.services.get(service));
-            spec.is_some_and(|spec| names(app, spec).iter().any(|name| new.contains(name)))
+            spec.is_some_and(|spec| names(app, spec).iter().any(|name| unplaced.contains(name)))
         };
         let is_made = self.placing().any(makes);
         let wait_ms = match volume_creator(env, &new) {

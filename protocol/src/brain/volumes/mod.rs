@@ -39,6 +39,7 @@ pub(crate) use presence::{anonymous_holders, is_missing};
 pub(super) use presence::{set_missing, unavailable};
 pub(super) use renaming::follow_machine_name;
 pub(super) use snapshots::{forget_snapshots, publish_snapshots, snapshots_in_the_way};
+pub(super) use ties::tied_in_app;
 pub(crate) use ties::{Ties, family, is_bound, tasks_tied_to, ties_of};
 pub(crate) use transit::transit_of;
 pub(super) use transit::{

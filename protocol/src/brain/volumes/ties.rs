@@ -92,3 +92,17 @@ pub(crate) fn tasks_tied_to<'a>(env: &'a Env, volume: &str) -> Vec<(TaskId, &'a 
     }
     found
 }
+
+/// The stored names of a service's volumes, and of those that the other services of its app tie to them. It leaves out
+/// the volumes of single replicas.
+pub(in crate::brain) fn tied_in_app(app: &AppId, spec: &AppSpec, service: &ServiceSpec) -> BTreeSet<String> {
+    let names = |service: &ServiceSpec| -> BTreeSet<String> {
+        service.container.mounts.names(app).map(|(name, _)| name).collect()
+    };
+    let mut tied = names(service);
+    let mut others: Vec<BTreeSet<String>> = spec.services.values().map(names).filter(|names| names.len() > 1).collect();
+    while let Some(position) = others.iter().position(|names| !names.is_disjoint(&tied)) {
+        tied.append(&mut others.swap_remove(position));
+    }
+    tied
+}
