@@ -184,6 +184,7 @@ Examples:
   rialtod join <token-file                   Join, print the machine's ID and exit without running a peer
   rialtod --restore cluster.backup           Create a cluster from a file that `rialto backup` wrote
   rialtod --restore s3:https://HOST/BUCKET   Create a cluster from the newest scheduled backup there
+  rialtod export-copy DIR data.tar           Write the files of a block volume's copy to an archive, without a cluster
   rialtod --data /srv/a --name a --listen 10.0.0.1:7400 --advertise 192.0.2.1
                                              Advertise a different address to other peers
   rialtod --api 10.0.0.1:7401                Also serve the API on TCP, with the token in DATA/api-token

@@ -1,6 +1,7 @@
 //! The entry point of `rialtod`. Under the name `rialto` it is the CLI. Otherwise it selects a role: a task's shim, a
-//! container session, a volume's copy, the proxy, the tunnel, a forecast, the supervisor of an upgrade, the generator of
-//! the manual page and completions, a stop request to a running peer, a request to join a cluster, or the peer itself.
+//! container session, a volume's copy or its export, the proxy, the tunnel, a forecast, the supervisor of an upgrade, the
+//! generator of the manual page and completions, a stop request to a running peer, a request to join a cluster, or the peer
+//! itself.
 
 mod allocator;
 
@@ -51,6 +52,9 @@ pub(crate) fn main() -> ExitCode {
     }
     if role.as_ref().is_some_and(|role| role == "volume") {
         rialto_node_block::volume_main(args);
+    }
+    if role.as_ref().is_some_and(|role| role == "export-copy") {
+        return rialto_node_block::export_main(args);
     }
     if role.as_ref().is_some_and(|role| role == "proxy") {
         run_beside_shims("proxy");

@@ -11,6 +11,7 @@
 //! | `…/stderr` | Its last words |
 //! | `…/tasks` | One empty file for the cgroup of each task that uses the volume |
 //! | `…/mounts` | The mount points of its snapshots |
+//! | `…/export` | The mount point of `rialtod export-copy` |
 //! | `copy-marks/ID` | Says that this machine has had the copy. It is not on the volumes' disk |
 
 use std::collections::BTreeSet;

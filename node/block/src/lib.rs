@@ -6,6 +6,7 @@
 //! | `process` | `rialtod volume` | Drives the state machine of `rialto-node-mirror` |
 //! | [`frontend`] | `rialtod volume` | Shows the volume as a mounted file system |
 //! | [`disk`] | `rialtod volume` | The files of the store |
+//! | `export` | `rialtod export-copy` | Reads the files of a copy that has no process |
 //! | `control`, `greeting` | Both | The protocol between the two, and the first bytes on the network |
 //! | `layout`, `tasks` | Both | A copy's directory, and the tasks that use its volume |
 //!
@@ -17,6 +18,7 @@
 mod control;
 mod copies;
 pub mod disk;
+mod export;
 pub mod frontend;
 mod greeting;
 mod layout;
@@ -26,6 +28,7 @@ mod tasks;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use copies::{Copies, Daemon, MountedSnapshot, Settings, end_orphans};
+pub use export::export_main;
 pub use process::volume_main;
 
 /// A panic ends a copy's process, and the daemon's values are valid after each statement.

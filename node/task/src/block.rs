@@ -4,6 +4,7 @@
 //! the entries of a plain volume's directory. The store neither creates, marks nor deletes it. A write to the volume
 //! can wait for other machines, so the store's scans do not look inside.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -11,11 +12,14 @@ use std::path::Path;
 
 use rialto_data::base::ids::VolumeId;
 
+use crate::presence::ids_in;
 use crate::volumes::VolumeStore;
 
 /// The directory of the copies' files in `DATA/volumes`, and that of their marks in `DATA`.
 const COPIES: &str = "copies";
 const COPY_MARKS: &str = "copy-marks";
+/// The file of a copy that is created last and deleted first.
+const COPY_METADATA: &str = "metadata";
 
 /// Whether this machine has a copy of the volume with this directory, or should have one.
 pub fn is_block(volume: &Path) -> bool {
@@ -37,16 +41,32 @@ impl VolumeStore {
     pub fn is_block(&self, id: VolumeId) -> bool {
         is_block(&self.dir(id))
     }
+
+    /// The block volumes of which the disk has the files of a copy.
+    pub(crate) fn copies(&self) -> BTreeSet<VolumeId> {
+        let dir = self.0.join(COPIES);
+        ids_in(&dir).into_iter().filter(|id| dir.join(id.hex()).join(COPY_METADATA).exists()).collect()
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use rialto_data::model::Volume;
     use rialto_data::model::volume_scan::VolumeScan;
 
     use super::*;
+
+    #[test]
+    fn a_copy_without_a_record_is_stray() {
+        let (data, id) = (tempfile::tempdir().unwrap(), VolumeId([7; 16]));
+        let store = VolumeStore::open(data.path()).unwrap();
+        let dir = data.path().join("volumes/copies").join(id.hex());
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(dir.join(COPY_METADATA), "").unwrap();
+        assert_eq!(store.scan(&[]).stray_copies, [id].into());
+        let record = Volume { id, name: "shop/data".into(), made_at: 5, given_up: false };
+        assert_eq!(store.scan(&[record]), VolumeScan::default());
+    }
 
     #[test]
     fn the_store_leaves_the_mount_point_of_a_block_volume_alone() {

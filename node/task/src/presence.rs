@@ -80,7 +80,7 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// The volume IDs among the names in a directory.
-fn ids_in(dir: &Path) -> BTreeSet<VolumeId> {
+pub(crate) fn ids_in(dir: &Path) -> BTreeSet<VolumeId> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| VolumeId::from_hex(entry.file_name().to_str()?)).collect()
 }
@@ -199,6 +199,8 @@ impl VolumeStore {
         for volume in recorded {
             others.remove(&volume.id);
         }
+        scan.stray_copies = self.copies();
+        scan.stray_copies.retain(|id| recorded.iter().all(|volume| volume.id != *id));
         for id in others.into_iter().filter(|id| !self.is_block(*id)) {
             let (dir, _marking) = (self.dir(id), lock_marks());
             if self.is_removed(id) || dir.join(LEAVING).exists() {

@@ -30,6 +30,9 @@ impl View<'_> {
         if let Some(reason) = self.recovery_reason(&volume.name) {
             return Some(reason);
         }
+        if let Some(advice) = volumes::stray_copy_advice(&self.brain.env, &volume.name) {
+            return Some(format!("volume {name} awaits its data after the cluster was restored: {advice}"));
+        }
         let place = volume.former_machine().map(|machine| format!(" (it was on {machine})")).unwrap_or_default();
         Some(format!(
             "volume {name} awaits its data after the cluster was restored{place}; run `{cli} volume restore {name} \

@@ -8,6 +8,7 @@ use rialto_protocol::model::access::Scope;
 use rialto_protocol::model::copies::{BlockSnapshot, Fault};
 use rialto_protocol::model::namespace::Quota;
 use rialto_protocol::model::resources::DISK_BYTES;
+use rialto_protocol::model::volume_scan::VolumeScan;
 use rialto_protocol::model::{AppSpec, ServiceSpec};
 use rialto_sim::test_cluster::TestCluster;
 
@@ -111,6 +112,58 @@ fn the_default_size_doubles_within_the_quota_and_the_disks() {
     limit_disk(&mut cluster, 1_000);
     assert_eq!([8, 16, 32, 64].map(|gib| fill(&mut cluster, gib)), [20, 40, 80, 80]);
     assert_eq!(cluster.world.counts.containers, 1);
+}
+
+#[test]
+fn a_volume_without_inodes_doubles_once_and_a_full_one_is_a_problem() {
+    for (db, gib, grown) in [(db(&[("data", 2)]), 10, 20), (sized(2, 4), 4, 4)] {
+        let mut cluster = mirrored(cluster(3, 3), db);
+        let (id, primary) = (id_of(&cluster, DATA), holder(&cluster, DATA));
+        let mut fill = |bytes_percent: u8, inodes_percent: u8| {
+            cluster.world.alter_copy(primary, id, |report| {
+                report.room.bytes = gib * GIB / 100 * 97;
+                report.room.bytes_percent = bytes_percent;
+                report.room.inodes_percent = inodes_percent;
+            });
+            cluster.run(10_000);
+            (size(&cluster), cluster.view(cluster.at).remarks().concat())
+        };
+        assert_eq!(fill(5, 79), (gib, String::new()));
+        assert_eq!(fill(5, 80), (grown, String::new()));
+        let (size, remarks) = fill(93, 100);
+        assert!(remarks.contains("93% of its space") && remarks.contains("100% of its inodes"), "{remarks}");
+        assert_eq!((size, remarks.contains("raise its `size`")), (grown, gib == grown));
+        assert_eq!(fill(5, 5), (grown, String::new()));
+    }
+}
+
+#[test]
+fn a_release_is_refused_beside_a_copy_that_came_with_a_disk() {
+    for is_restored in [true, false] {
+        let mut cluster = cluster(12, 3);
+        cluster.deploy("shop", vec![("db", db(&[("data", 1)]))]);
+        synced(&mut cluster, DATA, 1);
+        let (id, lost) = (id_of(&cluster, DATA), holder(&cluster, DATA));
+        let (finder, other) = ((lost + 1) % 3, (lost + 2) % 3);
+        if is_restored {
+            let backup = cluster.view(other).backup();
+            cluster.world = cluster.world.restore(&backup, 13, 3, 30_000);
+        } else {
+            cluster.world.crash(lost, true);
+        }
+        cluster.run(15_000);
+        let mut scan = VolumeScan::default();
+        scan.stray_copies.insert(id);
+        cluster.world.report_volumes(finder, scan);
+        cluster.run(1_000);
+        let release = || Request::VolumeRelease { name: DATA.into() }.into();
+        let advice = format!("rialtod export-copy DATA/volumes/copies/{}", id.hex());
+        assert!(refusal(&mut cluster, other, release()).unwrap().contains(&advice));
+        assert_eq!(cluster.view(other).remarks().concat().contains(&advice), is_restored);
+        cluster.world.report_volumes(finder, VolumeScan::default());
+        cluster.run(1_000);
+        assert_eq!(refusal(&mut cluster, other, release()), None);
+    }
 }
 
 #[test]

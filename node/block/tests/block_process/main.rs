@@ -5,6 +5,9 @@ mod machine;
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::{Command, ExitCode};
 use std::sync::atomic::Ordering;
 
 use nix::mount::{MsFlags, mount};
@@ -25,6 +28,10 @@ extern "C" fn choose_role() {
         // SAFETY: no handler is installed. Rust's runtime does the same before `main`.
         unsafe { signal(Signal::SIGPIPE, SigHandler::SigIgn) }.unwrap();
         rialto_node_block::volume_main(std::env::args_os().skip(2));
+    }
+    if std::env::args_os().nth(1).is_some_and(|role| role == "export-copy") {
+        let code = rialto_node_block::export_main(std::env::args_os().skip(2));
+        std::process::exit(i32::from(code != ExitCode::SUCCESS));
     }
     // No mount of a failed test stays on the host.
     if unshare(CloneFlags::CLONE_NEWNS).is_ok() {
@@ -86,6 +93,45 @@ fn data_and_snapshots_survive_a_failover_a_resync_and_a_hand_over() {
     });
 }
 
+/// Exports a copy, and returns the content of its file `kept` or the error.
+fn export(copy: &Path, flags: &[&str]) -> Result<Vec<u8>, String> {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = dir.path().join("data.tar");
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    let output = command.arg("export-copy").args(flags).arg(copy).arg(&archive).output().unwrap();
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), usize::from(output.status.success()), "{output:?}");
+    if !output.status.success() {
+        return Err(String::from_utf8(output.stderr).unwrap());
+    }
+    Ok(Command::new("tar").arg("-xOf").arg(archive).arg("./kept").output().unwrap().stdout)
+}
+
+#[test]
+fn the_files_of_a_killed_secondary_are_exported_unless_they_are_damaged() {
+    let Some(mut cluster) = Cluster::of(2, 32 << 20) else { return };
+    let content = pattern(6, 100_000);
+    cluster.machines[0].write("kept", &content);
+    let copy = cluster.machines[1].copy_dir();
+    assert!(export(&copy, &[]).unwrap_err().contains("the copy is running"));
+    assert!(export(&cluster.machines[1].settings.data, &[]).unwrap_err().contains("holds no copy"));
+    cluster.machines[1].stop_daemon();
+    cluster.machines[1].kill_process();
+    let image = fs::read(copy.join("image")).unwrap();
+    cluster.until("the export", |_| export(&copy, &[]).is_ok_and(|found| found == content));
+    assert!(fs::read(copy.join("image")).unwrap() == image, "the journal is replayed in memory");
+
+    // The recovery after a kill recomputes checksums, so only a stopped copy can show damage here.
+    cluster.machines[1].start_daemon();
+    cluster.until_healthy(0);
+    cluster.machines[1].intent = Intent::Stop;
+    cluster.until("the stop", |cluster| cluster.machines[1].report().role == Role::Stopped);
+    let block = image.chunks(4096).position(|block| block == &content[..4096]).unwrap();
+    let file = fs::File::options().write(true).open(copy.join("image")).unwrap();
+    file.write_all_at(b"rot", block as u64 * 4096).and_then(|()| file.sync_all()).unwrap();
+    assert!(export(&copy, &[]).unwrap_err().contains("damaged blocks"));
+    assert!(export(&copy, &["--salvage"]).unwrap() == [b"rot", &content[3..]].concat());
+}
+
 fn is_listening(port: u16) -> bool {
     let sockets = fs::read_to_string("/proc/self/net/tcp").unwrap();
     sockets.contains(&format!("0100007F:{port:04X} 00000000:0000 0A"))
@@ -101,7 +147,7 @@ fn writes_continue_without_daemons_and_outdated_processes_go_at_the_next_start()
 
     let upgraded = cluster.machines[0].settings.data.join("rialtod");
     // A copy by this process would be open for writing in the children that other tests fork meanwhile.
-    let copied = std::process::Command::new("cp").arg(&cluster.machines[0].settings.program).arg(&upgraded).status();
+    let copied = Command::new("cp").arg(&cluster.machines[0].settings.program).arg(&upgraded).status();
     assert!(copied.unwrap().success());
     for machine in &mut cluster.machines {
         machine.settings.program.clone_from(&upgraded);

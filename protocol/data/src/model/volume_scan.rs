@@ -17,6 +17,8 @@ pub struct VolumeScan {
     pub unknown: Vec<(VolumeId, String)>,
     /// The tasks whose anonymous volumes the machine keeps.
     pub anonymous: BTreeSet<TaskId>,
+    /// The block volumes that have the files of a copy on the disk, and no `volume` record of this machine.
+    pub stray_copies: BTreeSet<VolumeId>,
 }
 
 /// The ID of all anonymous volumes of a task. It stays the same across restarts and updates.

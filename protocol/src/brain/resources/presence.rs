@@ -23,6 +23,7 @@ impl ResourceState {
         self.unknown_volumes = scan.unknown;
         record_missing(env, &scan.missing);
         record_anonymous(env, &scan.anonymous);
+        volumes::record_stray_copies(env, &scan.stray_copies);
     }
 
     /// Records the volumes that came with a disk, each once its namespace exists. A machine that is alone and has no

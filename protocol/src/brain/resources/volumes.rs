@@ -165,6 +165,9 @@ pub(in crate::brain) fn volume_release(
     name: &str,
 ) -> Result<(), RequestError> {
     let stored = qualify(namespace, name);
+    if let Some(advice) = volumes::stray_copy_advice(env, &stored) {
+        return Err(RequestError::Denied(format!("cannot release volume {name}: {advice}")));
+    }
     if settle_awaited(env, &stored) {
         env.cx.reply_when_durable(request, Reply::Done);
         return Ok(());

@@ -133,6 +133,7 @@ impl State {
             Kind::VOLUME_SIZE => self.read_volume_size(cx, owner, id, bytes),
             Kind::SNAPSHOTS => self.read_snapshots(cx, owner, id, bytes),
             Kind::MISSING_VOLUME => self.read_missing_volume(cx, owner, id, bytes.is_some()),
+            Kind::STRAY_COPY => self.read_stray_copy(cx, owner, id, bytes.is_some()),
             Kind::ANONYMOUS_VOLUME => self.read_anonymous_volume(cx, owner, id, bytes.is_some()),
             Kind::COPY => self.read_copy(cx, owner, id, bytes),
             Kind::NO_COPIES => {

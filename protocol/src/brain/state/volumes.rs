@@ -120,6 +120,18 @@ impl State {
         None
     }
 
+    /// Only requests and views read this record, so no component follows it.
+    pub(super) fn read_stray_copy(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        exists: bool,
+    ) -> Option<Applied> {
+        self.index.volumes.stray_copies.set(owner, VolumeId::from_hex(id).or_else(|| unreadable(cx, owner))?, exists);
+        None
+    }
+
     pub(super) fn read_copy(
         &mut self,
         cx: &mut Context,

@@ -8,6 +8,7 @@
 //! - `ties`: the tasks and volumes that must share a machine.
 //! - `transit`: the records of moves, and what they mean for tasks.
 //! - `presence`: missing volumes, and the machines that keep anonymous ones.
+//! - `stray_copies`: the copies of block volumes that came with a disk.
 //! - `snapshots`: the records of snapshots, and what a move or a removal does to them.
 //! - `renaming`: the volumes that are named after their machine.
 
@@ -15,6 +16,7 @@ mod blocks;
 mod presence;
 mod renaming;
 mod snapshots;
+mod stray_copies;
 mod ties;
 mod transit;
 
@@ -39,6 +41,8 @@ pub(crate) use presence::{anonymous_holders, is_missing};
 pub(super) use presence::{set_missing, unavailable};
 pub(super) use renaming::follow_machine_name;
 pub(super) use snapshots::{forget_snapshots, publish_snapshots, snapshots_in_the_way};
+pub(super) use stray_copies::record_stray_copies;
+pub(crate) use stray_copies::stray_copy_advice;
 pub(super) use ties::tied_in_app;
 pub(crate) use ties::{Ties, family, is_bound, tasks_tied_to, ties_of};
 pub(crate) use transit::transit_of;

@@ -35,6 +35,9 @@ pub struct Volumes {
     /// The anonymous volumes that machines keep for replicas.
     #[doc(hidden)]
     pub anonymous: VolumeSet,
+    /// The copies of block volumes that came with a disk, and that their machines do not run.
+    #[doc(hidden)]
+    pub stray_copies: VolumeSet,
     /// The `snapshots` records.
     #[doc(hidden)]
     pub snapshots: BTreeMap<(VolumeId, PeerId), SnapshotRecord>,
