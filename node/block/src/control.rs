@@ -48,6 +48,10 @@ pub(crate) enum Request {
     MountSnapshot {
         id: u64,
     },
+    /// Gives the volume the content of a snapshot. It refuses while anything uses the volume.
+    Revert {
+        id: u64,
+    },
     /// Ends the process. With `if_unused`, it refuses while anything uses the volume; otherwise it kills the tasks.
     Exit {
         if_unused: bool,

@@ -239,6 +239,17 @@ impl Copies {
         self.ask(volume, Request::DeleteSnapshot { id }).await.map(drop)
     }
 
+    /// On the primary, gives the volume the content of one of its snapshots, however full it is. All snapshots stay. It
+    /// fails with [`io::ErrorKind::ResourceBusy`] while anything uses the volume, and an outdated process may refuse it.
+    ///
+    /// Once it has changed a block, it continues without its caller, and also after a crash or a failover.
+    pub async fn revert(&self, volume: VolumeId, id: u64) -> io::Result<()> {
+        let copy = self.copy(volume)?;
+        // Its duration depends on the amount of data. The copy itself gives up on a request that hangs.
+        Connection::open(&copy.layout, &Request::Revert { id }).await?.response().await?;
+        copy.show(copy.layout.mount_point()).await
+    }
+
     /// On the primary, mounts a snapshot read-only. Each call makes its own mount.
     pub async fn mount_snapshot(&self, volume: VolumeId, id: u64) -> io::Result<MountedSnapshot> {
         match self.ask(volume, Request::MountSnapshot { id }).await? {

@@ -148,6 +148,11 @@ impl Engine {
         snapshots.into_iter().find(|snapshot| snapshot.id == id).map(|snapshot| snapshot.size)
     }
 
+    /// Looks at the store while nothing changes it.
+    pub fn with_store<T>(&self, look: impl FnOnce(&Store<FileDisk>) -> T) -> T {
+        look(lock(&self.state).mirror.store())
+    }
+
     pub fn is_sync_always(&self) -> bool {
         lock(&self.state).order.sync_always
     }

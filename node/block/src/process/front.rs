@@ -13,6 +13,7 @@ use tracing::{info, warn};
 use super::Driver;
 use super::device::{Image, Snapshot};
 use super::engine::{Queue, State};
+use super::revert::{self, Revert};
 use crate::frontend::{self, Mounted, Options};
 use crate::layout::Layout;
 use crate::lock;
@@ -61,7 +62,7 @@ struct Users {
     started: BTreeSet<String>,
     /// When a user that is no task last got the volume.
     opened: Option<Instant>,
-    /// The snapshot of each mount.
+    /// The snapshot of each mount, and of each return to a snapshot.
     snapshots: BTreeMap<u64, u64>,
     last_mount: u64,
     is_exiting: bool,
@@ -90,6 +91,15 @@ impl Front {
     pub fn kill_known_tasks(&self) {
         let users = lock(&self.users);
         users.started.iter().chain(users.starting.keys()).for_each(|cgroup| tasks::kill(cgroup));
+    }
+
+    /// Keeps a snapshot from being deleted, and returns its key in [`Users::snapshots`].
+    fn hold_snapshot(&self, id: u64) -> u64 {
+        let mut users = lock(&self.users);
+        users.last_mount += 1;
+        let number = users.last_mount;
+        users.snapshots.insert(number, id);
+        number
     }
 
     fn check_starting_tasks(&self) {
@@ -177,6 +187,11 @@ impl Driver {
     }
 
     fn mount(&'static self, size: u64, format: bool) -> io::Result<Mount> {
+        if let Some(id) = self.engine.with_store(revert::unfinished) {
+            info!("returning the volume to a snapshot");
+            let finished = self.plan_revert(id).and_then(|revert| revert.finish(&|request| self.call(request)));
+            finished.map_err(|error| io::Error::other(format!("cannot finish the return to a snapshot: {error}")))?;
+        }
         let options =
             Options { size, format, sync: self.engine.is_sync_always(), write_back: !format, ..Options::default() };
         let mounted = frontend::mount(Arc::new(Image(self)), &self.layout.mount_point(), options)?;
@@ -194,13 +209,13 @@ impl Driver {
         }
     }
 
-    /// Grows the file system where the kernel refuses to grow a mounted one.
+    /// Grows the file system where the kernel refuses to grow a mounted one, or finishes a return to a snapshot.
     fn mount_again(&'static self, mount: &mut Option<Mount>, size: u64) {
         self.unmount(mount);
         match self.mount(size, false) {
             Ok(grown) => *mount = Some(grown),
             Err(error) => {
-                warn!(%error, "cannot mount the grown volume");
+                warn!(%error, "cannot mount the volume again");
                 self.input(Input::Remount);
             }
         }
@@ -311,21 +326,51 @@ impl Driver {
     }
 
     pub fn delete_snapshot(&'static self, id: u64) -> io::Result<()> {
-        let is_released = || !lock(&self.front.users).snapshots.values().any(|mounted| *mounted == id);
+        let is_mounted = || lock(&self.front.users).snapshots.values().any(|mounted| *mounted == id);
+        let is_released = || !is_mounted() && self.engine.with_store(revert::unfinished) != Some(id);
         if !wait_for(SNAPSHOT_RELEASE_TIMEOUT, is_released) {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, "a backup or a restore is reading the snapshot"));
         }
         self.call(Request::DeleteSnapshot { id }).map(drop)
     }
 
+    fn plan_revert(&self, id: u64) -> io::Result<Revert> {
+        self.engine.with_store(|store| Revert::plan(store, id)).map_err(io::Error::other)
+    }
+
+    /// Gives the unused volume the content of a snapshot. All snapshots stay.
+    pub fn revert(&'static self, id: u64) -> io::Result<()> {
+        let number = self.front.hold_snapshot(id);
+        let reverted = self.revert_to_held(id);
+        lock(&self.front.users).snapshots.remove(&number);
+        reverted
+    }
+
+    fn revert_to_held(&'static self, id: u64) -> io::Result<()> {
+        let call = |request| self.call(request);
+        let revert = self.plan_revert(id)?;
+        revert.verify(&call)?;
+        let mut slot = lock(&self.front.mount);
+        let mount = slot.as_ref().filter(|_| self.is_serving()).ok_or_else(not_mounted)?;
+        if self.front.tasks.are_running() || !wait_for(LOCK_TIME_MAX + PATIENCE, || !self.front.is_used(mount)) {
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, "the volume is in use"));
+        }
+        let size = mount.pending_size.unwrap_or(mount.options.size);
+        self.unmount(&mut slot);
+        let begun = revert.begin(&call);
+        self.mount_again(&mut slot, size);
+        match *slot {
+            Some(_) => begun,
+            None => Err(io::Error::other(
+                "it was interrupted, and continues when the volume is mounted; see `rialto status`",
+            )),
+        }
+    }
+
     /// Mounts a snapshot while `hold` runs, and then serves it until no task reads it. `hold` gets the mount's name.
     pub fn with_snapshot(&'static self, id: u64, hold: impl FnOnce(&str)) -> io::Result<()> {
         let size = self.engine.snapshot_size(id).ok_or_else(|| io::Error::other("the snapshot does not exist"))?;
-        let mut users = lock(&self.front.users);
-        users.last_mount += 1;
-        let number = users.last_mount;
-        users.snapshots.insert(number, id);
-        drop(users);
+        let number = self.front.hold_snapshot(id);
         let (name, options) = (number.to_string(), Options { size, read_only: true, ..Options::default() });
         let mounted =
             frontend::mount(Arc::new(Snapshot { copy: self, id }), &self.layout.mounts().join(&name), options);

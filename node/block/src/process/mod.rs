@@ -10,6 +10,7 @@
 //! | `readers` | Up to 15, on demand | Reads that overlap |
 //! | `links`, `link`, `identity` | Two for each link | Connections to the other copies |
 //! | `front` | One | The mount and its users |
+//! | `revert` | | The return to a snapshot |
 //! | `server` | One, and one for each connection | The control socket |
 //! | `outbox`, `reports` | One while a daemon runs | Messages to the daemon |
 //! | `watchdog` | One | Ends the process when its disk hangs or its files are deleted |
@@ -26,6 +27,7 @@ mod outbox;
 mod protection;
 mod readers;
 mod reports;
+mod revert;
 mod server;
 mod watchdog;
 

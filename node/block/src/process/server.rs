@@ -66,6 +66,7 @@ impl Driver {
                 };
                 self.with_snapshot(id, hold).or_else(|error| respond(Err(error)))
             }
+            Request::Revert { id } => respond(self.revert(id).map(|()| Response::Done)),
             Request::Exit { if_unused } => respond(self.exit(if_unused).map(|()| Response::Done)),
         }
     }

@@ -93,6 +93,32 @@ fn data_and_snapshots_survive_a_failover_a_resync_and_a_hand_over() {
     });
 }
 
+#[test]
+fn a_full_volume_returns_to_a_snapshot_on_both_copies() {
+    let Some(mut cluster) = Cluster::of(2, 32 << 20) else { return };
+    let first = &cluster.machines[0];
+    first.write("large", &pattern(7, 20 << 20));
+    let before = first.wait(first.copies().snapshot(VOLUME, "before")).unwrap();
+    first.write("large", &pattern(8, 21 << 20));
+    first.write("new", b"1");
+    let after = first.wait(first.copies().snapshot(VOLUME, "after")).unwrap();
+    let revert = |id| first.wait(first.copies().revert(VOLUME, id));
+    let mut task = first.start_task("task");
+    assert_eq!(revert(before).unwrap_err().kind(), ErrorKind::ResourceBusy);
+    assert!(!task.was_killed());
+    drop(task);
+    assert!(revert(after + 1).unwrap_err().to_string().contains("does not exist"));
+    for (id, seed, length) in [(before, 7, 20 << 20), (after, 8, 21 << 20), (before, 7, 20 << 20)] {
+        revert(id).unwrap();
+        assert!(fs::read(first.file("large")).unwrap() == pattern(seed, length));
+        assert_eq!(first.file("new").exists(), id == after);
+    }
+    cluster.machines[0].stop_daemon();
+    cluster.machines[0].kill_process();
+    cluster.promote(1);
+    assert!(fs::read(cluster.machines[1].file("large")).unwrap() == pattern(7, 20 << 20));
+}
+
 /// Exports a copy, and returns the content of its file `kept` or the error.
 fn export(copy: &Path, flags: &[&str]) -> Result<Vec<u8>, String> {
     let dir = tempfile::tempdir().unwrap();

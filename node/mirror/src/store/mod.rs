@@ -401,6 +401,11 @@ impl<D: Disk> Store<D> {
         self.merge_deleted()
     }
 
+    /// The regions in which the image may differ from a snapshot.
+    pub fn changed_since(&self, id: u64) -> Result<FixedBitSet> {
+        self.find_saved_regions(self.metadata.position(id)?)
+    }
+
     /// Reads blocks of a snapshot and verifies their checksums.
     pub fn read_snapshot(&self, id: u64, offset: u64, buffer: &mut [u8]) -> Result<()> {
         let position = self.metadata.position(id)?;

@@ -123,6 +123,16 @@ struct Changes {
     removals: BTreeMap<usize, Vec<u64>>,
 }
 
+/// Adds the regions that `next` finds. It returns the first one from its argument on.
+fn add_regions(regions: &mut FixedBitSet, next: impl Fn(u64) -> Result<Option<u64>>) -> Result<()> {
+    let mut from = 0;
+    while let Some(region) = next(from)?.filter(|region| *region < regions.len() as u64) {
+        regions.insert(region as usize);
+        from = region + 1;
+    }
+    Ok(())
+}
+
 impl<D: Disk> Store<D> {
     /// Newest first.
     pub(super) fn views(&self) -> Vec<u64> {
@@ -170,19 +180,19 @@ impl<D: Disk> Store<D> {
     }
 
     pub(super) fn find_used_regions(&self) -> Result<FixedBitSet> {
-        let (size, count) = (self.layout().region, self.regions());
-        let mut used = FixedBitSet::with_capacity(count as usize);
-        let mut collect = |next: &dyn Fn(u64) -> Result<Option<u64>>| {
-            let mut from = 0;
-            while let Some(region) = next(from)?.filter(|region| *region < count) {
-                used.insert(region as usize);
-                from = region + 1;
-            }
-            Ok(())
-        };
-        collect(&|from| Ok(self.image.next_data(from * size)?.map(|offset| offset / size)))?;
-        (0..self.metadata.layers.len()).try_for_each(|layer| collect(&|from| self.layer(layer).next_region(from)))?;
+        let size = self.layout().region;
+        let mut used = self.find_saved_regions(0)?;
+        add_regions(&mut used, |from| Ok(self.image.next_data(from * size)?.map(|offset| offset / size)))?;
         Ok(used)
+    }
+
+    /// The regions in which the layers from `first` on may have saved chunks.
+    pub(super) fn find_saved_regions(&self, first: usize) -> Result<FixedBitSet> {
+        let mut saved = FixedBitSet::with_capacity(self.regions() as usize);
+        for position in first..self.metadata.layers.len() {
+            add_regions(&mut saved, |from| self.layer(position).next_region(from))?;
+        }
+        Ok(saved)
     }
 
     pub(super) fn summarise(&self, region: u64) -> Result<Summary> {
