@@ -4,6 +4,7 @@
 //! so no task sees it empty. Until then the directory has the deletion mark, and a crash leaves nothing behind.
 
 pub(crate) mod from;
+mod revert;
 
 use std::future::pending;
 use std::io;

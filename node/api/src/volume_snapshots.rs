@@ -150,7 +150,7 @@ fn path_of(found: &SnapshotAt) -> String {
     format!("/v1/volumes/{}/snapshots/{}", found.at.volume.id.hex(), found.snapshot.id)
 }
 
-fn snapshots(api: &Shared) -> Result<&Snapshots, Problem> {
+pub(crate) fn snapshots(api: &Shared) -> Result<&Snapshots, Problem> {
     let none = || Problem::new(ErrorCode::NotSupported, format!("{} does not run containers", api.machine));
     api.snapshots.as_ref().ok_or_else(none)
 }
@@ -172,7 +172,7 @@ async fn require_remote(api: &Shared, identity: Identity, at: &VolumeAt) -> Resu
     Err(Problem::new(ErrorCode::NotSupported, message).at(&at.machine).hint("upgrade it first"))
 }
 
-fn failed(action: &str, error: &io::Error) -> Problem {
+pub(crate) fn failed(action: &str, error: &io::Error) -> Problem {
     use io::ErrorKind::{NotFound, QuotaExceeded, ResourceBusy, StorageFull, TimedOut, Unsupported, WouldBlock};
     let code = match error.kind() {
         NotFound => ErrorCode::NotFound,

@@ -16,7 +16,7 @@ use rialto_protocol::model::snapshots::is_snapshot_id;
 use rialto_protocol::view::{RestorePlan, SnapshotAt};
 use tokio::io::duplex;
 
-use super::{catching_up, destination, plan, serve};
+use super::{catching_up, destination, plan, revert, serve};
 use crate::Shared;
 use crate::http::authorize::admit_to;
 use crate::http::error::Problem;
@@ -73,8 +73,12 @@ pub async fn restore(
         return send_json(&api, plan.peer, &plan.machine, path, &body).await;
     }
     Ok(stream_progress(api.clone(), permit, move |progress, note| async move {
-        let opened = open(&there, &source, &progress, &*note);
-        restore_from(&api, &plan, opened, &progress, &*note).await?;
+        match &source {
+            Source::Snapshot(found) if revert::is_possible(&api, &plan, found) => {
+                revert::revert(&api, &plan, found, &*note).await?;
+            }
+            _ => restore_from(&api, &plan, open(&there, &source, &progress, &*note), &progress, &*note).await?,
+        }
         Ok(TransferLine::Restored { machine: plan.machine })
     }))
 }

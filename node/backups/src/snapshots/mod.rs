@@ -212,6 +212,18 @@ impl Snapshots {
         Ok(OpenSnapshot { snapshot, root, _need: None })
     }
 
+    /// Whether [`Self::revert`] works for a volume. The process of an older version cannot do it.
+    pub fn can_revert(&self, volume: VolumeId) -> bool {
+        self.copies_of(volume).and_then(|copies| copies.report(volume)).is_some_and(|report| !report.is_outdated)
+    }
+
+    /// Returns an unused block volume to one of its snapshots, in place.
+    pub async fn revert(&self, volume: VolumeId, id: &str) -> io::Result<()> {
+        let copies = self.copies_of(volume).ok_or(io::ErrorKind::Unsupported)?;
+        copies.mounted(volume).await?;
+        copies.revert(volume, find_block(copies, volume, id)?.0).await
+    }
+
     /// Deletes a snapshot. An unknown ID fails with [`io::ErrorKind::NotFound`], and a snapshot that is open with
     /// [`io::ErrorKind::ResourceBusy`].
     pub async fn delete(&self, volume: VolumeId, id: &str) -> io::Result<()> {

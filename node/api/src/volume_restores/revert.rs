@@ -1,0 +1,52 @@
+//! Returns a block volume to one of its own snapshots. That happens in place, so it works however full the volume is.
+
+use rialto_protocol::api::ErrorCode;
+use rialto_protocol::api::session::{FRAME_BYTES_MAX, Frame};
+use rialto_protocol::view::{RestorePlan, SnapshotAt};
+use tokio::io::{duplex, split};
+
+use super::{Client, destination, record, wait_until_unused};
+use crate::Shared;
+use crate::http::error::Problem;
+use crate::tasks::session_client::SessionClient;
+use crate::volume_snapshots::{failed, snapshots};
+
+pub(super) fn is_possible(api: &Shared, plan: &RestorePlan, found: &SnapshotAt) -> bool {
+    let id = found.at.volume.id;
+    plan.existing.as_ref().is_some_and(|volume| volume.id == id) && snapshots(api).is_ok_and(|all| all.can_revert(id))
+}
+
+pub(super) async fn revert(
+    api: &Shared,
+    plan: &RestorePlan,
+    found: &SnapshotAt,
+    note: impl Fn(String),
+) -> Result<(), Problem> {
+    let volume = destination(api, plan).await?;
+    if let Some(reason) = api.read(move |view| view.transit_reason(&volume.name)).await? {
+        return Err(Problem::new(ErrorCode::Conflict, reason));
+    }
+    let (outer, inner) = duplex(FRAME_BYTES_MAX);
+    let (input, output) = split(inner);
+    let work = async {
+        let mut client = Client { input, output };
+        wait_until_unused(api, volume.id, &mut client).await?;
+        for warning in &plan.warnings {
+            client.note(format!("warning: {warning}")).await?;
+        }
+        let row = found.row();
+        client
+            .note(format!("returning volume {} to snapshot {}, taken at {}", row.volume, row.id, row.taken_at))
+            .await?;
+        let reverted = snapshots(api)?.revert(volume.id, &row.id).await;
+        reverted.map_err(|error| failed(&format!("return to snapshot {}", row.id), &error))?;
+        record(api, plan, volume.id).await
+    };
+    let pass_notes = async {
+        let mut notes = SessionClient::new(Box::new(outer));
+        while let Ok(Frame::ErrorOutput(bytes)) = notes.receive().await {
+            note(String::from_utf8_lossy(&bytes).trim_end().to_owned());
+        }
+    };
+    tokio::join!(work, pass_notes).0
+}
