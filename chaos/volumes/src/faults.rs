@@ -138,7 +138,9 @@ impl World {
     pub fn inject(&mut self, fault: Fault, machine: usize, ms: u64) {
         self.trace(|| format!("{machine} suffers {fault:?} for {ms} ms"));
         let until = self.now + ms;
-        self.faults.insert((fault, machine), until);
+        // A sync that is already stuck stays so for the time of the earlier fault.
+        let earlier_ms = if fault == StuckDisk { self.fault_ms(fault, machine) } else { 0 };
+        self.faults.insert((fault, machine), until.max(self.now + earlier_ms));
         let other = (machine + self.draw(1..MACHINES as u64) as usize) % MACHINES;
         match fault {
             Kill | PowerLoss => {
