@@ -5,7 +5,7 @@ use rialto_protocol::api::session::{FRAME_BYTES_MAX, Frame};
 use rialto_protocol::view::{RestorePlan, SnapshotAt};
 use tokio::io::{duplex, split};
 
-use super::{Client, destination, record, wait_until_unused};
+use super::{Client, destination, prepare_undo, record, wait_until_unused};
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::tasks::session_client::SessionClient;
@@ -23,7 +23,8 @@ pub(super) async fn revert(
     note: impl Fn(String),
 ) -> Result<(), Problem> {
     let volume = destination(api, plan).await?;
-    if let Some(reason) = api.read(move |view| view.transit_reason(&volume.name)).await? {
+    let stored = volume.name.clone();
+    if let Some(reason) = api.read(move |view| view.transit_reason(&stored)).await? {
         return Err(Problem::new(ErrorCode::Conflict, reason));
     }
     let (outer, inner) = duplex(FRAME_BYTES_MAX);
@@ -34,11 +35,16 @@ pub(super) async fn revert(
         for warning in &plan.warnings {
             client.note(format!("warning: {warning}")).await?;
         }
+        let undo = prepare_undo(api, plan, &volume, &mut client).await?;
         let row = found.row();
         client
             .note(format!("returning volume {} to snapshot {}, taken at {}", row.volume, row.id, row.taken_at))
             .await?;
         let reverted = snapshots(api)?.revert(volume.id, &row.id).await;
+        if let Some(undo) = undo {
+            // A return that has failed may continue at the next mount.
+            undo.finish(false).await;
+        }
         reverted.map_err(|error| failed(&format!("return to snapshot {}", row.id), &error))?;
         record(api, plan, volume.id).await
     };
