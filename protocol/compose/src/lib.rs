@@ -37,6 +37,7 @@ mod isolation;
 mod keys;
 mod load;
 pub mod local_paths;
+mod local_volumes;
 mod logging;
 mod merge;
 mod metadata;

@@ -404,6 +404,7 @@ fn leave_out(reader: &mut Reader, root: &mut Node) -> Option<()> {
         named.extend(names.iter().map(|name| shown(name)));
         names.is_empty() || active.iter().any(|active| active == "*" || names.contains(&active.as_str()))
     });
+    reader.has_inactive_services |= services.len() < count;
     if count > 0 && services.is_empty() {
         named.sort();
         named.dedup();

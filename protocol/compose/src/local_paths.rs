@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::local_volumes::{self, of_directory, of_file};
 use super::parse::Reader;
 use super::quantity::shown;
 use super::tree::Position;
-use crate::model::shipped::{ShippedMount, WritableCopy, slug};
+use crate::model::shipped::{ShippedMount, WritableCopy};
 use crate::model::volume::{Bind, Named, VolumeMount};
 use crate::model::{AppSpec, Mode, Mounts, ServiceSpec};
 
@@ -104,6 +105,15 @@ pub fn resolve(
     inspect: &dyn Fn(&str) -> (String, bool),
     volumes: &BTreeSet<String>,
 ) -> BTreeMap<String, Role> {
+    resolve_with_notes(spec, inspect, volumes).0
+}
+
+/// Like [`resolve`]. Also returns a note for each declared volume whose settings apply to none of the paths.
+pub fn resolve_with_notes(
+    spec: &mut AppSpec,
+    inspect: &dyn Fn(&str) -> (String, bool),
+    volumes: &BTreeSet<String>,
+) -> (BTreeMap<String, Role>, Vec<String>) {
     let mut paths: BTreeMap<String, Used> = BTreeMap::new();
     for service in spec.services.values() {
         for bind in service.container.mounts.binds.iter().filter(|bind| is_local(&bind.host)) {
@@ -139,7 +149,10 @@ pub fn resolve(
             }
         }
     }
-    roles.into_iter().map(|(absolute, role)| (paths[&absolute].source.clone(), role)).collect()
+    let ignored =
+        |name| format!("the settings of volume {name} are ignored, because no local path becomes that volume");
+    let notes = local_volumes::apply(spec).into_iter().map(ignored).collect();
+    (roles.into_iter().map(|(absolute, role)| (paths[&absolute].source.clone(), role)).collect(), notes)
 }
 
 /// Records the digest of a shipped path's content.
@@ -160,11 +173,10 @@ fn roles(
     inspect: &dyn Fn(&str) -> (String, bool),
     existing: &BTreeSet<String>,
 ) -> BTreeMap<String, Role> {
-    let of_directory = |source: &str| format!("dir-{}", slug(source));
     let mut roles: BTreeMap<String, Role> = BTreeMap::new();
     // A directory sorts before everything in it.
     for (absolute, used) in paths {
-        let own = if used.is_file { format!("file-{}", slug(&used.source)) } else { of_directory(&used.source) };
+        let own = if used.is_file { of_file(&used.source) } else { of_directory(&used.source) };
         let mounted = roles.iter().filter_map(|(outer, role)| match role {
             Role::Volume { name } => Some((name.clone(), below(outer, absolute)?)),
             _ => None,

@@ -115,6 +115,10 @@ pub struct Reader<'a> {
     pub volume_sizes: BTreeMap<Named, u64>,
     /// The options of the volumes that have any.
     pub volume_options: BTreeMap<Named, VolumeOptions>,
+    /// The volumes that have `x-rialto`, each with its key in the file and the position of those settings.
+    pub configured_volumes: BTreeMap<Named, (String, Position)>,
+    /// Whether a service was left out, because it is in no active profile.
+    pub has_inactive_services: bool,
     /// The secrets that the client must set.
     pub to_set: ToSet,
     /// The images that the client builds, by `services.NAME`.
@@ -150,6 +154,8 @@ impl<'a> Reader<'a> {
             backings: BTreeMap::new(),
             volume_sizes: BTreeMap::new(),
             volume_options: BTreeMap::new(),
+            configured_volumes: BTreeMap::new(),
+            has_inactive_services: false,
             to_set: ToSet::new(),
             builds: BTreeMap::new(),
             optional: BTreeSet::new(),
@@ -286,7 +292,10 @@ impl<'a> Reader<'a> {
                 BTreeMap::new()
             }
         };
-        let spec = AppSpec { services, single_run: false };
+        let mut spec = AppSpec { services, single_run: false };
+        if self.problems.is_empty() {
+            super::local_volumes::hold(self, &mut spec);
+        }
         if let Some((name, message)) = spec.repeated_route() {
             self.error(place, &format!("services.{name}.x-rialto.routes"), message);
         }

@@ -215,7 +215,10 @@ pub fn needed(mut all: ToSet, spec: &AppSpec) -> ToSet {
     let files = spec.services.values().flat_map(|service| &service.container.mounts.files);
     let mounted: BTreeSet<&Named> =
         files.filter_map(|file| if let Content::Sealed(name) = &file.content { Some(name) } else { None }).collect();
-    let unmounted: BTreeSet<&Named> = spec.services.values().flat_map(ServiceSpec::unmounted_secrets).collect();
+    let mut unmounted: BTreeSet<&Named> = spec.services.values().flat_map(ServiceSpec::unmounted_secrets).collect();
+    // The volume of a local path has its options before it is mounted.
+    let options = spec.services.values().flat_map(|service| service.options().volumes());
+    unmounted.extend(options.filter_map(|(_, options)| options.backup.as_ref()?.secret.as_ref()));
     all.retain(|name, _| !matches!(name, Named::Own(_)) || mounted.contains(name) || unmounted.contains(name));
     all
 }

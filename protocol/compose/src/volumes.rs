@@ -37,6 +37,9 @@ pub fn top(reader: &mut Reader, node: Node) -> BTreeMap<String, Named> {
         }
         if let Some(entry) = level.remove("x-rialto") {
             named = named.map(|named| extension(reader, entry.value, &key, &join(&path, "x-rialto"), named));
+            if let Some(named) = named.clone().filter(|_| !reader.backings.contains_key(&key)) {
+                reader.configured_volumes.insert(named, (key.clone(), entry.at));
+            }
         }
         let too_long = || named.as_ref().and_then(|named| volume_name_fault(named.name()));
         if let Some(fault) = name_fault(&key).or_else(too_long) {

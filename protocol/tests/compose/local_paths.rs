@@ -153,3 +153,53 @@ fn a_build_is_for_the_platform_that_the_file_or_the_machine_needs() {
         assert_eq!(app.warnings, []);
     }
 }
+
+/// Loads a file and its override, and resolves the paths. Paths with a dot are files.
+fn with_override(services: &str, more: &str, existing: &[&str]) -> (AppFile, Vec<String>) {
+    let source = |name: &str, text: String| Source { name: format!("/home/shop/{name}"), text };
+    let files = vec![source("compose.yaml", format!("services: {{{services}}}")), source("more.yaml", more.into())];
+    let mut app = compose::load_files(files, &Options::default(), &Included("")).unwrap();
+    let inspect = |source: &str| (source.replacen('.', "/home/shop", 1), source[1..].contains('.'));
+    let existing = existing.iter().map(ToString::to_string).collect();
+    let (_, notes) = local_paths::resolve_with_notes(&mut app.spec, &inspect, &existing);
+    (app, notes)
+}
+
+#[test]
+fn a_local_path_takes_the_settings_that_are_declared_for_its_volume() {
+    let more = "volumes:
+  dir-data: {x-rialto: {copies: 2, size: 1g, backup: {to: /backups, secret: key}}}
+  file-state.db: {x-rialto: {copies: 3}}
+secrets: {key: {environment: SET}}";
+    let both = "a: {image: a, volumes: ['./data:/d', './state.db:/s']}, b: {image: b, volumes: ['./data/db:/d:ro']}";
+    let inner = "a: {image: a, volumes: ['./data/db:/d', './state.db:/s']}";
+    for (services, existing) in [(both, &[][..]), (inner, &["dir-data"])] {
+        let (app, notes) = with_override(services, more, existing);
+        assert_eq!((app.warnings, notes, app.secrets.len()), (vec![], vec![], 1));
+        assert_eq!(app.spec.services["a"].options().volume("/s").copies, 3);
+        for service in app.spec.services.values() {
+            let options = service.options().volume("/d");
+            assert!(options.copies == 2 && options.backup.is_some(), "{options:?}");
+            assert_eq!(Vec::from_iter(service.container.mounts.sizes.clone()), [("/d".to_string(), 1 << 30)]);
+            assert!(service.options().volumes().all(|(path, _)| path.starts_with('/')));
+        }
+    }
+}
+
+#[test]
+fn settings_that_apply_to_no_volume_are_reported() {
+    for (mounts, key, warning, note) in [
+        ("'./data:/d'", "data", "a directory ./data is the volume dir-data", ""),
+        ("'./data:/d'", "dir-dta", "no service mounts this volume", ""),
+        ("'./data:/d:ro'", "dir-data", "", "the settings of volume dir-data are ignored"),
+        ("'./data:/d', './data/db:/db'", "dir-data--db", "", "the settings of volume dir-data--db are ignored"),
+    ] {
+        let more = format!("volumes: {{{key}: {{x-rialto: {{copies: 2}}}}}}");
+        let (app, notes) = with_override(&format!("a: {{image: a, volumes: [{mounts}]}}"), &more, &[]);
+        let warnings: Vec<String> = app.warnings.into_iter().map(|problem| problem.message).collect();
+        for (found, expected) in [(warnings, warning), (notes, note)] {
+            assert!(found.is_empty() == expected.is_empty() && found.concat().contains(expected), "{key}: {found:?}");
+        }
+        assert_eq!(app.spec.services["a"].options().volumes().count(), 0);
+    }
+}

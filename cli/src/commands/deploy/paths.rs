@@ -110,7 +110,9 @@ impl LocalPaths {
         let existing: BTreeSet<String> =
             volumes.iter().filter_map(|row| row.name.strip_prefix(&own)).map(String::from).collect();
         let (mut paths, mut directories) = (Self::default(), Vec::new());
-        for (source, role) in local_paths::resolve(spec, &inspect, &existing) {
+        let (roles, ignored) = local_paths::resolve_with_notes(spec, &inspect, &existing);
+        paths.notes = ignored;
+        for (source, role) in roles {
             let path = locate(dir, &source)?;
             let (holes, writes) = match role {
                 Role::Volume { name } => {

@@ -59,7 +59,9 @@ pub fn resolve(
         None => (source.to_string(), false),
     };
     let mut packed = 0;
-    for (source, role) in local_paths::resolve(spec, &inspect, &existing) {
+    let (roles, ignored) = local_paths::resolve_with_notes(spec, &inspect, &existing);
+    notes.extend(ignored);
+    for (source, role) in roles {
         let path = join(first, &source).unwrap_or_default();
         let mut ship = |holes: &[String], effect: &str| -> io::Result<(usize, String)> {
             let layer = pack(files, &path, ROOT, holes)?;

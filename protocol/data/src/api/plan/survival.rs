@@ -35,8 +35,15 @@ pub fn survival_notes(app: &str, spec: &AppSpec, cluster: Option<(&[VolumeDetail
     if !stopping.is_empty() {
         let verb = if stopping.len() == 1 { "stops" } else { "stop" };
         let (noun, has) = if single.len() == 1 { ("volume", "has") } else { ("volumes", "have") };
+        // The app file need not declare the volume of a local path.
+        let mut keys = single.iter().filter_map(|volume| volume.strip_prefix(app)?.strip_prefix('/'));
+        let local = keys.find(|key| key.starts_with("dir-") || key.starts_with("file-"));
+        let example =
+            local.map(|key| format!(", as in `volumes: {{{key}: {{x-rialto: {{copies: 2}}}}}}` at the top level"));
+        let example = example.unwrap_or_default();
         notes.push(format!(
-            "{} {verb} with one machine, because {noun} {} {has} only one copy; `x-rialto: {{copies: 2}}` mirrors a volume",
+            "{} {verb} with one machine, because {noun} {} {has} only one copy; `x-rialto: {{copies: 2}}` mirrors a \
+             volume{example}",
             listed(stopping),
             listed(single)
         ));
@@ -82,7 +89,7 @@ fn copies_by_name(app: &str, spec: &AppSpec, existing: &[VolumeDetails]) -> BTre
 }
 
 /// The machine to which a constraint ties a service.
-fn only_machine(service: &ServiceSpec) -> Option<&str> {
+pub(super) fn only_machine(service: &ServiceSpec) -> Option<&str> {
     let mut by_name = service.constraints.iter().filter(|one| one.label.is_none() && one.equal);
     let only = by_name.find(|one| one.values.len() == 1).filter(|_| service.mode != Mode::Global)?;
     only.values.first().map(String::as_str)
@@ -125,6 +132,7 @@ mod tests {
             (&[][..], None, 3, ""),
             (&[("a", 2)], None, 3, ""),
             (&[("a", 0)], None, 3, "db stops with one machine, because volume shop/a has only one copy"),
+            (&[("dir-a", 0)], None, 3, "as in `volumes: {dir-a: {x-rialto: {copies: 2}}}`"),
             (&[("a", 1), ("b", 0)], None, 3, "because volumes shop/a, shop/b have only one copy"),
             (&[("a", 2), ("b", 0)], None, 3, "although volume shop/a is mirrored, because volume shop/b has only one"),
             (&[("a", 2)], Some("node.hostname == m1"), 3, "db stops while m1 is down"),
