@@ -50,7 +50,7 @@ pub async fn resolve(
     let named = spec.clone();
     let (spec, remarks) = api.resolved(&app, spec, resolve, &mut Lookups::new()).await?;
     let mut resolved = Resolved { remarks, ..Resolved::default() };
-    resolved.remarks.extend(api.image_volume_notes(&spec).await);
+    resolved.remarks.extend(api.image_volume_notes(&app, &spec).await);
     for (name, service) in spec.services {
         if named.services.get(&name).is_some_and(|named| named.image != service.image) {
             resolved.images.insert(name.clone(), service.image);

@@ -250,7 +250,7 @@ async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> Resul
     found.notes.extend(plan::volume_notes(app, &spec, Some(&volumes.rows())));
     found.notes.extend(plan::survival_notes(app, &spec, Some((&volumes.volumes, machines))));
     found.notes.extend(plan::site_notes(app, &spec, &volumes));
-    found.notes.extend(api.image_volume_notes(&spec).await);
+    found.notes.extend(api.image_volume_notes(app, &spec).await);
     let mut found = WordedPlan::new(found, deployed.as_ref().map(|deployed| &deployed.spec), &spec);
     found.mask();
     Ok(found)

@@ -4,6 +4,8 @@
 mod anonymous;
 mod auto_resources;
 mod autoscale;
+mod host_paths;
+mod left_data;
 mod networks;
 mod port_variable;
 mod projects;
@@ -21,6 +23,8 @@ use serde_json::Value;
 use crate::api::{VOLUME_MISSING, VolumeRow};
 use crate::model::{AppSpec, Mode, Sequence, ServiceSpec, template};
 pub use anonymous::image_volume_note;
+#[doc(hidden)]
+pub use left_data::{data_notes, image_data_notes};
 pub use projects::{NAME_THE_APP, other_project};
 #[doc(hidden)]
 pub use survival::CROSSING_COST;
@@ -106,10 +110,13 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
     let before = now.map_or(&nothing, |spec| &spec.services);
     let names: BTreeSet<&String> = before.keys().chain(then.services.keys()).collect();
     let services = names.into_iter().map(|name| service(name, before.get(name), then.services.get(name)));
-    let notes = notes(then)
+    let notes = now
         .into_iter()
+        .flat_map(|now| data_notes(app, now, then))
+        .chain(notes(then))
         .chain(start_first_notes(app, then))
         .chain(anonymous::notes(then))
+        .chain(host_paths::notes(then))
         .chain(written_files::notes(now, then))
         .chain(autoscale::notes(then))
         .chain(auto_resources::notes(now, then))

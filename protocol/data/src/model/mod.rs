@@ -12,7 +12,7 @@
 //! - Reservations that follow the measured use: [`auto_resources`].
 //! - Disruption budgets: [`disruption`]. Sidecars and steps before a task: [`sidecar`].
 //! - Options that the closed types cannot hold: [`options`].
-//! - The volumes on a machine's disks: [`volume_scan`].
+//! - The volumes on a machine's disks: [`volume_scan`]. The bind mounts that hold data: `host_data`.
 //! - The snapshots of volumes: [`snapshots`]. Their schedules and those of backups: [`protection`].
 //! - Backups of volumes: `backup_policy`, [`backup_target`], [`backup_task`] and [`backup_record`].
 //! - The scheduled backup of the cluster: [`cluster_backup`].
@@ -63,6 +63,7 @@ pub mod hardware;
 pub mod health;
 #[doc(hidden)]
 pub mod hold;
+mod host_data;
 pub mod host_namespace;
 pub mod images;
 pub mod kind;

@@ -18,6 +18,7 @@ use crate::ledger::change::ClassifiedChange;
 use crate::ledger::document::EditorId;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::ledger::{ChangeValue, Edit};
+use crate::model::AppSpec;
 use crate::model::app::STEWARD;
 use crate::model::auto_resources::AppliedSize;
 use crate::model::change::{ChangeClass, ChangeKind};
@@ -25,6 +26,9 @@ pub(crate) use incarnation::is_inherited;
 pub(crate) use secret_versions::changed_secrets;
 pub(super) use secret_versions::with_changed_secrets;
 pub(super) use stops::stopped_services;
+
+/// The maximum number of events about the data that one edit leaves behind.
+const DATA_NOTES_MAX: usize = 20;
 
 /// The command behind an edit, where the edit alone does not tell it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,6 +118,9 @@ fn write_edit(
         Edit::Order { service, order } => format!("{} the rollout of {service}", order.word.name()),
         Edit::Back { service, .. } => format!("roll {service} back"),
     };
+    if matches!(edit, Edit::Spec(_) | Edit::Again(_) | Edit::Back { .. }) {
+        note_left_data(env, app, &before);
+    }
     let value = ChangeValue { app: app.clone(), bytes, author: user.unwrap_or(STEWARD).into(), summary };
     let kind = if purpose == Purpose::Start { ChangeKind::Scale } else { edit.kind() };
     let class = ChangeClass { kind, by_steward: user.is_none() };
@@ -124,4 +131,12 @@ fn write_edit(
     env.write_for_app(app, Kind::CHANGE, &key.id, value, urgency);
     env.announce_change(env.state.document_change(app.clone(), false));
     true
+}
+
+/// Logs what an edit has taken from the app's data. Nobody sees a plan of a source's deploy or a steward's rollback.
+fn note_left_data(env: &mut Env, app: &AppId, before: &AppSpec) {
+    let Some(document) = env.state.documents().get(app) else { return };
+    for text in plan::data_notes(&app.name, before, &document.spec).into_iter().take(DATA_NOTES_MAX) {
+        env.note_in(&app.namespace, "volume", app.name.clone(), text);
+    }
 }
