@@ -347,7 +347,10 @@ impl Controller {
             if let Some(volume) = &member.volume
                 && (is_over || !member.is_up || register.state(name) == Some(State::Deleting))
             {
-                report.add_problem(&format!("{name} is not deleted, because {volume}; move or release the volume"));
+                report.add_problem(&format!(
+                    "{name} is not deleted, because {volume}; move or release a named volume, or drain the machine to \
+                     give up an anonymous one"
+                ));
             }
         }
         report

@@ -85,7 +85,7 @@ impl View<'_> {
             let fates: Vec<Fate> = claims.values().copied().map(fate).collect();
             let tasks: Vec<(&Claim, Fate)> = claims.into_values().zip(fates).collect();
             survey.report.obstacles.extend(self.budget_obstacle(&tasks));
-            tasks.iter().for_each(|(claim, fate)| self.describe_drained(claim, fate, &mut survey));
+            tasks.iter().for_each(|(claim, fate)| self.describe_drained(peer, claim, fate, &mut survey));
         }
         for (document, name) in self.services_within(reach) {
             let (app, spec) = (&document.app, &document.spec.services[name]);
@@ -190,7 +190,7 @@ impl View<'_> {
         found.map(|(name, _)| unqualify(&name).1.into())
     }
 
-    fn describe_drained(&self, claim: &Claim, fate: &Fate, survey: &mut Survey) {
+    fn describe_drained(&self, peer: &PeerId, claim: &Claim, fate: &Fate, survey: &mut Survey) {
         let (report, delays) = (&mut survey.report, &mut survey.delays);
         let task = self.titled(&claim.task.app.namespace, claim.task.to_string());
         // A warning reads the same before and after the stop, so that a client shows it once.
@@ -209,6 +209,12 @@ impl View<'_> {
         // `status` already names the volume that a pending task waits for.
         delays.extend(warning.clone().filter(|_| !matches!(fate, Fate::Pinned(_))));
         report.warnings.extend(warning);
+        if matches!(fate, Fate::Moves | Fate::Unplaceable(_))
+            && let Some(data) = volumes::local_data_on(&self.brain.env, &claim.task, peer)
+        {
+            let machine = &report.machine;
+            report.warnings.push(format!("{task} starts elsewhere without the data in {data} on {machine}"));
+        }
         report.moving += u32::from(*fate == Fate::Moves);
         let is_placed = self.successors(claim).next().is_some();
         let (state, is_delay) = match (claim.state, claim.permit_wait) {

@@ -2,9 +2,9 @@
 
 use super::{Reach, View, is_apart};
 use crate::api::{PoolMachineRow, PoolRow, Pools};
-use crate::base::ids::PeerId;
+use crate::base::ids::{PeerId, TaskId};
 use crate::base::order::OrderBy;
-use crate::brain::Duty;
+use crate::brain::{Duty, volumes};
 use crate::model::machine_pool::{Pool, PoolReport};
 use crate::model::namespace::unqualify;
 use crate::model::{Claim, ClaimState, Executor, Machine, Mode, OnLost, ServiceSpec};
@@ -86,7 +86,8 @@ impl<'a> View<'a> {
     }
 
     /// The volume that keeps a pool from deleting a machine, as a clause. A machine that is up keeps every volume and
-    /// copy. One that is down keeps those of which no machine that is up has a complete copy.
+    /// copy. One that is down keeps those of which no machine that is up has a complete copy. Anonymous volumes
+    /// count while their machine is up.
     pub fn volume_keeping(&self, peer: &PeerId) -> Option<String> {
         let volumes = &self.brain.index().volumes;
         let kept = volumes.of(peer).filter(|volume| volumes.counts(volume)).find(|volume| {
@@ -94,9 +95,39 @@ impl<'a> View<'a> {
                 block.copies().any(|(other, _)| self.is_up_now(&other) && block.is_usable(&other))
             });
             self.is_up_now(peer) || !has_other_copy
-        })?;
+        });
+        let Some(kept) = kept else {
+            let task = self.anonymous_volume_user(peer).filter(|_| self.is_up_now(peer))?;
+            let task = self.titled(&task.app.namespace, task.to_string());
+            return Some(format!("it stores an anonymous volume of {task}"));
+        };
         let (namespace, name) = unqualify(&kept.name);
         Some(format!("it stores volume {}", self.titled(namespace, name.to_string())))
+    }
+
+    /// A replica of a long-running service whose anonymous volumes are on a machine. It may be stopped or asleep.
+    fn anonymous_volume_user(&self, peer: &PeerId) -> Option<TaskId> {
+        let (env, index) = (&self.brain.env, self.brain.index());
+        index.volumes.anonymous.of(*peer).next()?;
+        let is_lasting = |spec: &ServiceSpec| needs_capacity(spec) && !spec.is_batch();
+        let holders = |task: &TaskId| volumes::anonymous_holders(env, &task.app, &task.service, &task.slot);
+        let is_here = |task: &TaskId| {
+            let last = volumes::last_started(env, &task.app, &task.service, &task.slot);
+            holders(task).contains(peer) && last.is_none_or(|last| last.owner == *peer)
+        };
+        let mut claimed = index.claims_of(peer).map(|claim| &claim.task);
+        if let Some(task) = claimed.find(|task| self.service_wanting(task).is_some_and(is_lasting) && is_here(task)) {
+            return Some(task.clone());
+        }
+        // The claims of a service that has not run for a while are gone.
+        self.services_within(Reach::Cluster).find_map(|(document, name)| {
+            let mut claims = index.slots(&document.app, name).into_iter().flat_map(|slots| slots.values()).flatten();
+            if !is_lasting(&document.spec.services[name]) || claims.any(|entry| !entry.claim.state.has_ended()) {
+                return None;
+            }
+            let task = |slot: u32| TaskId { app: document.app.clone(), service: name.into(), slot: slot.to_string() };
+            (1..=u32::MAX).map(task).take_while(|task| !holders(task).is_empty()).find(is_here)
+        })
     }
 
     /// The task or the invitation that keeps a pool from draining a machine, as a clause.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::api::{EvennessRow, MoveRow, Rebalance};
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::base::order::OrderBy;
-use crate::brain::rules;
+use crate::brain::{rules, volumes};
 use crate::event::Relocation;
 use crate::membership::State;
 use crate::model::constraint::label_value;
@@ -25,8 +25,8 @@ struct Crossings {
 }
 
 impl View<'_> {
-    /// The worthwhile moves, as an API response and as commands. Only tasks that may overlap with their replacement are
-    /// moved.
+    /// The worthwhile moves, as an API response and as commands. Only tasks that may overlap with their replacement, and
+    /// have no data on their machine, are moved.
     pub fn rebalance(&self) -> (Rebalance, Vec<Relocation>) {
         let brain = self.brain;
         let mut places: BTreeMap<PeerId, MachineLoad> = BTreeMap::new();
@@ -51,6 +51,7 @@ impl View<'_> {
                 && service.mode != Mode::Global
                 && service.sidecar_of().is_none()
                 && !self.is_outdated(entry)
+                && volumes::local_data_on(&brain.env, &claim.task, &entry.owner).is_none()
             {
                 let (need, takes) = (service.need(), claim.need.clone());
                 tasks.push(Movable { owner: entry.owner, claim: claim.id, task: claim.task.clone(), need, takes });

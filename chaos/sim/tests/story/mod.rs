@@ -30,6 +30,7 @@ mod holds;
 mod images;
 mod invitations;
 mod kinds;
+mod local_data;
 mod local_paths;
 mod losses;
 mod market;

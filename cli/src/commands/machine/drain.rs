@@ -32,15 +32,21 @@ pub async fn drain(
         let failure = Failure::new(Exit::Refused, "this peer's version cannot follow a drain; nothing was changed");
         return Err(failure.hint("use an upgraded peer, or omit --wait"));
     }
-    match move_volumes {
-        true => volume_move::drain(client, machine).await?,
-        false => client.drain(machine, true).await?,
+    let mut warned = BTreeSet::new();
+    if move_volumes {
+        volume_move::drain(client, machine).await?;
+    } else {
+        // A task that moves quickly is in no later report. The drain itself reports a wrong name.
+        if let Ok(Some(forecast)) = describe(client, machine).await {
+            warn(&forecast.warnings, &mut warned);
+        }
+        client.drain(machine, true).await?;
     }
     // The drain has begun, so a failure here is not the command's.
     let Ok(Some(mut state)) = describe(client, machine).await else {
         report(format!("draining {machine}: it accepts no new tasks; a task whose volume is there stays down"));
         let Some(limit) = wait else { return Ok(()) };
-        return out.data(&follow(client, machine, limit, &mut BTreeSet::new()).await?, String::new);
+        return out.data(&follow(client, machine, limit, &mut warned).await?, String::new);
     };
     match state.moving {
         0 => report(format!("draining {machine}: it accepts no new tasks")),
@@ -49,7 +55,6 @@ pub async fn drain(
             report(format!("draining {machine}: it accepts no new tasks, and hands over {tasks}"));
         }
     }
-    let mut warned = BTreeSet::new();
     warn(&state.warnings, &mut warned);
     match wait {
         Some(limit) => state = follow(client, machine, limit, &mut warned).await?,

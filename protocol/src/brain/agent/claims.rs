@@ -233,6 +233,7 @@ impl Agent {
                 env.confine_claim(claim.id, from);
             }
             self.end_preparation(&claim.task);
+            volumes::note_left_data(env, &claim.task);
             let local = Local { key: spec_key(&claim.id), value: Some(encode(&spec)) };
             env.cx.write_local(local, Urgency::Now);
             self.write_claim(env, &claim, Urgency::Now);

@@ -13,6 +13,7 @@ use crate::brain::context::{Context, Urgency};
 use crate::brain::env::Env;
 use crate::brain::rules::revision_of;
 use crate::brain::state::State;
+use crate::brain::volumes;
 use crate::effect::Effect;
 use crate::ledger::record::Kind;
 use crate::market::bidder::LocalClaim;
@@ -102,8 +103,11 @@ impl Agent {
         let early = finished[expired..count].iter().filter(|(_, id)| history_share::may_go_early(env, &kept[id]));
         let due = finished[..expired].iter().chain(early).map(|(_, id)| *id);
         let mut deciding = BTreeMap::new();
-        let mut may_drop =
-            |claim: &Claim| is_recorded(&env.cx, &env.state, claim) && !shows_last_run(env, claim, &mut deciding);
+        let mut may_drop = |claim: &Claim| {
+            is_recorded(&env.cx, &env.state, claim)
+                && !shows_last_run(env, claim, &mut deciding)
+                && !volumes::marks_host_data(env, claim)
+        };
         let due: Vec<ClaimId> = due.filter(|id| forgetful || may_drop(&kept[id])).take(at_once).collect();
         for id in &due {
             if let Some(claim) = self.finished.remove(id) {

@@ -78,24 +78,14 @@ fn record_missing(env: &mut Env, missing: &BTreeSet<VolumeId>) {
     }
 }
 
-/// Records the replicas whose anonymous volumes are here, and reports those that have left their data elsewhere. A
-/// global task never moves, so it needs no record.
+/// Records the replicas whose anonymous volumes are here. A global task never moves, so it needs no record.
 fn record_anonymous(env: &mut Env, tasks: &BTreeSet<TaskId>) {
     let me = env.cx.me();
     let mut gone: BTreeSet<VolumeId> = env.state.index().volumes.anonymous.of(me).collect();
     for task in tasks.iter().filter(|task| !task.slot.is_empty()) {
         let id = anonymous_id(task);
-        if gone.remove(&id) {
-            continue;
-        }
-        let others: Vec<_> = env.state.index().volumes.anonymous.owners(id).collect();
-        env.write_and_apply(Kind::ANONYMOUS_VOLUME, &id.hex(), Some(encode(&())), Urgency::Now);
-        if !others.is_empty() {
-            let (from, to) = (env.state.machine_names(&others), env.state.machine_name(&me));
-            let text = format!(
-                "moved from {from} to {to}, and starts with empty anonymous volumes; a named volume would keep the data"
-            );
-            env.note_in(&task.app.namespace, "volume", task.to_string(), text);
+        if !gone.remove(&id) {
+            env.write_and_apply(Kind::ANONYMOUS_VOLUME, &id.hex(), Some(encode(&())), Urgency::Now);
         }
     }
     for id in gone {

@@ -16,7 +16,7 @@ use crate::wire::market::Slot;
 
 impl Steward {
     /// The machines that slots avoid because they keep failing there, or prefer because they are prepared there or
-    /// have anonymous volumes there.
+    /// have local data there.
     pub(super) fn penalties(&self, env: &Env, app: &AppId, name: &str, revision: u64, slots: &[Slot]) -> Penalties {
         if app.is_framework() {
             return preferences(env, app, slots);
@@ -29,7 +29,7 @@ impl Steward {
             // A crash is no reason to leave the data behind, but a machine that cannot start the task is.
             let last = entries.and_then(|entries| entries.iter().max_by_key(|entry| entry.claim.attempt));
             let cannot_start = last.is_some_and(|last| last.claim.state == ClaimState::Failed);
-            for machine in volumes::anonymous_holders(env, app, name, slot) {
+            for machine in volumes::local_data_holders(env, app, name, slot) {
                 if prepared.is_none_or(|other| other == machine) && !(cannot_start && penalties.contains_key(&machine))
                 {
                     penalties.insert(machine, -1);
@@ -45,9 +45,9 @@ impl Steward {
     }
 }
 
-/// The machines that keep anonymous volumes of these slots, or should create their named one.
+/// The machines that have local data of these slots, or should create their named volume.
 pub(super) fn data_holders(env: &Env, app: &AppId, name: &str, slots: &[Slot]) -> BTreeSet<PeerId> {
-    let holders = slots.iter().flat_map(|slot| volumes::anonymous_holders(env, app, name, &slot.slot));
+    let holders = slots.iter().flat_map(|slot| volumes::local_data_holders(env, app, name, &slot.slot));
     holders.chain(rules::preferred_primary(env, app, name)).collect()
 }
 

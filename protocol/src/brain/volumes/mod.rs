@@ -9,10 +9,12 @@
 //! - `transit`: the records of moves, and what they mean for tasks.
 //! - `presence`: missing volumes, and the machines that keep anonymous ones.
 //! - `stray_copies`: the copies of block volumes that came with a disk.
+//! - `local_data`: the anonymous volumes and host paths that make a replica prefer a machine.
 //! - `snapshots`: the records of snapshots, and what a move or a removal does to them.
 //! - `renaming`: the volumes that are named after their machine.
 
 mod blocks;
+mod local_data;
 mod presence;
 mod renaming;
 mod snapshots;
@@ -37,6 +39,8 @@ use crate::model::{Claim, Resources, ServiceSpec, Volume, pool};
 use crate::wire::market::DeclineReason;
 pub(crate) use blocks::{block_named, conversion_of, declared_blocks, survivor_of};
 pub(super) use blocks::{is_converting, is_fenced, is_mounted_here, new_blocks, own_copy, write_copy};
+pub(crate) use local_data::{last_started, local_data_holders, local_data_on};
+pub(super) use local_data::{marks_host_data, note_left_data};
 pub(crate) use presence::{anonymous_holders, is_missing};
 pub(super) use presence::{set_missing, unavailable};
 pub(super) use renaming::follow_machine_name;

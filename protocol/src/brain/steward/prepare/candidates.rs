@@ -85,7 +85,7 @@ impl Steward {
         if let Some(text) = self.replacement_hold(env, (app, name, service), old, growing) {
             return Err(Obstacle { text, is_failure: false });
         }
-        let with_data = volumes::anonymous_holders(env, app, name, &one.slot.slot);
+        let with_data = volumes::local_data_holders(env, app, name, &one.slot.slot);
         // The machines that lack nothing but capacity.
         let mut full = Vec::new();
         let mut reasons: BTreeMap<String, u32> = BTreeMap::new();
