@@ -168,8 +168,11 @@ fn lock_and_etcdctl_exclude_each_other_at_every_peer() {
     let mut next =
         Running::start(lab.machine(non_voter).cli_command(&["lock", "l", "--", "sh", "-c", "echo has; exec sleep 60"]));
     holds(&lab, "l", 1);
-    lab.machine(0).done(&["locks", "break", "--yes", "l"]).unwrap();
+    let token = listed.queues[0].holder.as_ref().unwrap().token.to_string();
+    let breaking = ["locks", "break", "--yes", "--holder-token", &token, "l"];
+    lab.machine(0).done(&breaking).unwrap();
     assert_eq!(next.line(), "has");
+    assert_eq!(lab.machine(0).cli(&breaking).unwrap().code, 3, "the next holder keeps the lock");
     drop(etcd);
     let mut etcd = lab.machine(2).inside("etcdctl");
     etcd.env("ETCDCTL_API", "3").args(["--endpoints", ETCD, "lock", "l", "echo", "etcdctl"]);

@@ -153,6 +153,9 @@ pub struct Break {
     /// Name of the lock or election.
     #[arg(value_name = "NAME", value_parser = name)]
     pub name: String,
+    /// Break the lock only if its holder has this token, so that a repeated command spares the next holder.
+    #[arg(long, value_name = "TOKEN")]
+    pub holder_token: Option<i64>,
     /// Do not ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,

@@ -44,12 +44,12 @@ Examples:
         /// Names or IDs of the volumes.
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
-        /// Select the copy on this machine instead of the active one.
+        /// Select the released volume on this machine instead of the active one.
         ///
-        /// If the machine has two volumes of that name, the released one is selected.
+        /// With a name, the active volume is never deleted, so the command is safe to repeat.
         #[arg(long, value_name = "MACHINE")]
         machine: Option<String>,
-        /// Delete a volume even if an app refers to it.
+        /// Delete a volume even if an app refers to it, as a stopped one does.
         #[arg(short, long)]
         force: bool,
         /// Do not ask for confirmation.

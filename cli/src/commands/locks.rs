@@ -39,6 +39,12 @@ pub async fn locks(client: &Client, out: Output, locks: Locks) -> Result<(), Fai
             let Some(holder) = queue.holder else {
                 return Err(Failure::new(Exit::NotFound, format!("lock {} is not held", broken.name)));
             };
+            if let Some(token) = broken.holder_token.filter(|token| *token != holder.token) {
+                return Err(Failure::new(
+                    Exit::NotFound,
+                    format!("lock {} is not held with token {token}", broken.name),
+                ));
+            }
             let question =
                 format!("take lock {} from {}? Its command may keep running briefly.", broken.name, who(&holder));
             prompt::confirm(&question, broken.yes)?;

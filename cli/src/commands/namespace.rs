@@ -1,13 +1,13 @@
 //! `rialto namespace`: creates, changes, lists and removes namespaces.
 
 use rialto_client::Client;
-use rialto_protocol::api::{AmountChanges, DefaultBackupBody, NamespaceBody};
+use rialto_protocol::api::{AmountChanges, DefaultBackupBody, NamespaceBody, listed};
 use rialto_protocol::model::Resources;
 use rialto_protocol::model::namespace::Namespace;
 
 use crate::args::{Namespace as Action, NamespaceSettings};
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, report};
+use crate::output::{Output, one_line, report};
 use crate::{amounts, human, table};
 
 pub async fn namespace(client: &Client, out: Output, action: Action) -> Result<(), Failure> {
@@ -39,12 +39,34 @@ pub async fn namespace(client: &Client, out: Output, action: Action) -> Result<(
         Action::Rm { names } => {
             let mut removed = Vec::new();
             for name in names {
+                let settings = listed(settings_of(client, &name).await);
+                if !settings.is_empty() {
+                    report(one_line(&format!("warning: these end with namespace {name}: {settings}")));
+                }
                 removed.push(client.remove_namespace(&name).await?.data);
                 report(format!("removed namespace {name}"));
             }
             out.data(&removed, String::new)
         }
     }
+}
+
+/// The settings that the removal of a namespace deletes. An older peer has none, and the removal reports other errors.
+async fn settings_of(client: &Client, namespace: &str) -> Vec<String> {
+    let client = client.clone().with_namespace(namespace.to_string());
+    let mut found = Vec::new();
+    if let Ok(answer) = client.sources().await {
+        found.extend(answer.data.sources.iter().map(|row| format!("source {}", row.spec.name)));
+    }
+    if let Ok(answer) = client.notify_targets().await {
+        let own = answer.data.targets.iter().filter(|row| row.namespace.is_some());
+        found.extend(own.map(|row| format!("notification target {}", row.name)));
+    }
+    if let Ok(answer) = client.log_receivers().await {
+        let own = answer.data.receivers.iter().filter(|row| !row.cluster);
+        found.extend(own.map(|row| format!("log receiver {}", row.name)));
+    }
+    found
 }
 
 fn body(settings: &NamespaceSettings, current: &Namespace) -> NamespaceBody {

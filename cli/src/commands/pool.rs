@@ -44,7 +44,13 @@ pub async fn pool(client: &Client, out: Output, command: Pool) -> Result<(), Fai
             out.data(&row, || details(&row))
         }
         Pool::Rm { name, force, yes } => {
-            let count = client.pool(&name).await?.data.machines.len() as u64;
+            let members = client.pool(&name).await?.data.machines;
+            for member in members.iter().filter(|_| !force) {
+                if let Some(reason) = &member.kept_because {
+                    report(one_line(&format!("warning: {} is still needed, because {reason}", member.name)));
+                }
+            }
+            let count = members.len() as u64;
             let machines = human::count(count, "machine");
             prompt::confirm(&format!("drain and delete {machines} of pool {name}?"), yes || force || count == 0)?;
             let rows = client.remove_pool(&name, force).await?.data.pools;

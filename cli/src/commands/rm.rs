@@ -33,6 +33,13 @@ pub async fn rm(client: &Client, out: Output, rm: Rm) -> Result<(), Failure> {
             client.app(app).await?;
             let rows = client.tasks(Some(app), false).await?.data.tasks;
             let tasks = rows.iter().filter(|row| row.machine.is_some() && !has_ended(row)).count();
+            if rm.volumes {
+                let rows = client.volumes().await?.data.volumes;
+                let own = rows.into_iter().map(|row| row.name).filter(|name| name.starts_with(&format!("{app}/")));
+                for name in own.collect::<BTreeSet<_>>() {
+                    report(format!("warning: this deletes volume {name} and all its data"));
+                }
+            }
             prompt::confirm(&format!("remove {app} and stop its {}?", human::count(tasks as u64, "task")), rm.yes)?;
         }
     }

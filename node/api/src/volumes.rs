@@ -122,9 +122,13 @@ pub async fn remove(
     Segment(name): Segment,
     Options(which): Options<VolumeOptions>,
 ) -> Result<Response, Problem> {
-    let at = match (find(&api, &name, which.machine.as_deref()).await, awaited(&api, &name).await?) {
-        (Err(problem), Some(row)) if problem.body().code == ErrorCode::NotFound => {
-            if let Some(service) = row.services.first().filter(|_| !which.force) {
+    let (asked, machine) = (name.clone(), which.machine.clone());
+    let found = api.read(move |view| removal_target(view, &asked, machine.as_deref())).await?;
+    let at = match (found, awaited(&api, &name).await?) {
+        (Err(problem), Some(row)) if problem.body().code == ErrorCode::NotFound && which.machine.is_none() => {
+            let volume = row.name.clone();
+            let stopped = api.read(move |view| view.stopped_volume_users(&volume)).await?;
+            if let Some(service) = row.services.iter().chain(&stopped).next().filter(|_| !which.force) {
                 let message = format!("volume {} is referenced by {service}", row.name);
                 return Err(Problem::new(ErrorCode::Denied, message).hint("remove that service first, or use --force"));
             }
@@ -243,12 +247,24 @@ pub(super) async fn find(api: &Shared, name: &str, machine: Option<&str>) -> Res
 }
 
 /// Selects a volume by name or id, on one machine if that is given.
-pub(super) fn select(view: View<'_>, name: &str, machine: Option<&str>) -> Result<VolumeAt, Problem> {
+fn select(view: View<'_>, name: &str, machine: Option<&str>) -> Result<VolumeAt, Problem> {
     let machine = machine.map(|machine| view.find_machine(machine, Eligible::Any)).transpose()?;
     view.volume(name, machine.as_ref().map(|(peer, _)| peer)).map_err(|none| match (none, view.awaited_reason(name)) {
         (NoVolume::Missing(_), Some(reason)) => Problem::new(ErrorCode::NotFound, reason),
         (none, _) => none.into(),
     })
+}
+
+/// Selects the volume to remove. A name with a machine never selects the active volume, which a repeated removal of a
+/// released one would otherwise delete.
+pub(super) fn removal_target(view: View<'_>, name: &str, machine: Option<&str>) -> Result<VolumeAt, Problem> {
+    let at = select(view, name, machine)?;
+    if machine.is_none() || !at.counts || VolumeId::from_hex(name) == Some(at.volume.id) {
+        return Ok(at);
+    }
+    let message = format!("{} has no released volume {name}, only the active one; nothing was deleted", at.machine);
+    let problem = Problem::new(ErrorCode::NotFound, message).at("machine");
+    Err(problem.hint("--machine selects a volume that is `given up`; `rialto volume ls` shows the states"))
 }
 
 /// Rejects a peer's request for a remote volume. A peer's request is never forwarded again.

@@ -11,7 +11,7 @@ use crate::ledger::index::images::ImageCopy;
 use crate::membership::State;
 use crate::model::app::registry_of;
 use crate::model::images::tag_of;
-use crate::model::namespace::unqualify;
+use crate::model::namespace::{qualify, unqualify};
 use crate::model::secret::canonical_registry;
 use crate::model::shipped::is_shipped;
 use crate::model::volume::Content;
@@ -34,19 +34,20 @@ impl Active<'_> {
         self.spec.container.mounts.names(self.app).map(|(stored, _)| unqualify(&stored).1.to_string())
     }
 
-    fn secrets(&self) -> impl Iterator<Item = String> {
-        let mounted = self.spec.container.mounts.files.iter().filter_map(|file| match &file.content {
-            Content::Sealed(named) => Some(named),
-            _ => None,
-        });
-        mounted.chain(self.spec.unmounted_secrets()).map(|named| named.of(&self.app.name))
-    }
-
     /// The networks and volumes that the service can share with other apps.
     fn shared(&self) -> impl Iterator<Item = String> {
         let networks = self.spec.networks.iter().map(|name| format!("network {name}"));
         networks.chain(self.volumes().map(|name| format!("volume {name}")))
     }
+}
+
+/// The names of the secrets that a service of `app` needs.
+fn secrets_of<'a>(app: &'a str, spec: &'a ServiceSpec) -> impl Iterator<Item = String> {
+    let mounted = spec.container.mounts.files.iter().filter_map(|file| match &file.content {
+        Content::Sealed(named) => Some(named),
+        _ => None,
+    });
+    mounted.chain(spec.unmounted_secrets()).map(move |named| named.of(app))
 }
 
 fn sorted(dependents: impl Iterator<Item = Dependent>) -> Dependents {
@@ -93,16 +94,44 @@ impl View<'_> {
         needs
     }
 
-    fn services_that(&self, uses: impl Fn(&Active<'_>) -> bool) -> Dependents {
-        sorted(self.active(Reach::Namespace).filter(uses).map(|service| service.dependent(None)))
+    /// The active and the stopped services that use something.
+    fn services_that(&self, uses: impl Fn(&Active<'_>) -> bool) -> Vec<Dependent> {
+        let found = self.services_within(Reach::Namespace).filter_map(|(document, name)| {
+            let service = Active { app: &document.app, name, spec: &document.spec.services[name] };
+            let is_active = self.is_active(document, name);
+            let counts = (is_active || !document.spec.single_run) && uses(&service);
+            counts.then(|| service.dependent((!is_active).then(|| "stopped".into())))
+        });
+        found.collect()
     }
 
-    /// The services that mount a secret, or a config that is stored as one.
+    /// The pools whose provider runs in this namespace and uses something.
+    fn pools_that(&self, uses: impl Fn(&ServiceSpec) -> bool) -> impl Iterator<Item = Dependent> {
+        let pools = self.brain.index().pools.iter().map(|pool| &pool.spec);
+        let found = pools.filter(move |pool| pool.provider.namespace == self.namespace && uses(&pool.provider.service));
+        found.map(|pool| Dependent::named(format!("pool {}", pool.name)))
+    }
+
+    /// The services, backups and pools that need a secret, or a config that is stored as one.
     pub fn secret_dependents(&self, name: &str) -> Dependents {
-        self.services_that(|service| service.secrets().any(|secret| secret == name))
+        let needs = |app: &str, spec: &ServiceSpec| secrets_of(app, spec).any(|secret| secret == name);
+        let mut found = self.services_that(|service| needs(&service.app.name, service.spec));
+        found.extend(self.pools_that(|provider| needs("", provider)));
+        let default = self.brain.index().namespaces.get(self.namespace).and_then(|own| own.backup.as_ref());
+        if default.and_then(|policy| policy.secret.as_ref()).is_some_and(|secret| secret.name() == name) {
+            found.push(Dependent::named(format!("the default backup of namespace {}", self.namespace)));
+        }
+        // Backups outlive their volume and its settings, and only their secret opens them.
+        let volumes = self.brain.index().volumes.backups.iter().filter_map(|record| self.local_name(&record.name));
+        for volume in volumes {
+            if self.backup_source(volume).is_some_and(|source| source.last.is_some() && source.secret == name) {
+                found.push(Dependent::named(format!("the backups of volume {volume}")));
+            }
+        }
+        sorted(found.into_iter())
     }
 
-    /// The services that need an image, or one of the builds that go with it.
+    /// The services and pools that need an image, or one of the builds that go with it.
     pub fn image_dependents(&self, image: &str) -> Dependents {
         let removed = self.removed_copies(image);
         let is_needed = |named: &NamedImage| {
@@ -111,16 +140,18 @@ impl View<'_> {
                 || (tag_of(&named.name) == tag_of(image) && removed.iter().any(is_removed))
         };
         let needs = self.image_needs(Reach::Namespace).into_iter();
-        sorted(needs.filter(|(_, named)| is_needed(named)).map(|(service, _)| service.dependent(None)))
+        let services = needs.filter(|(_, named)| is_needed(named)).map(|(service, _)| service.dependent(None));
+        sorted(services.chain(self.pools_that(|provider| untagged(&provider.image) == untagged(image))))
     }
 
-    /// The services whose image comes from a registry that has stored credentials.
+    /// The services and pools whose image comes from a registry that has stored credentials.
     pub fn login_dependents(&self, registry: &str) -> Dependents {
         let registry = canonical_registry(registry);
         if self.logins().iter().all(|login| login.registry != registry) {
             return Dependents::default();
         }
-        self.services_that(|service| registry_of(&service.spec.image).map(canonical_registry) == Some(registry))
+        let pulls = |spec: &ServiceSpec| registry_of(&spec.image).map(canonical_registry) == Some(registry);
+        sorted(self.services_that(|service| pulls(service.spec)).into_iter().chain(self.pools_that(pulls)))
     }
 
     /// The services that mount a volume, and a warning about those that would with more replicas. A released volume
@@ -139,14 +170,14 @@ impl View<'_> {
         let mounts = |one: &Active<'_>, replicas: u32| {
             self.brain.state().mounts_volume((one.app, one.name, one.spec), replicas, stored)
         };
-        let users = self.services_that(|one| mounts(one, one.spec.replicas));
+        let most_replicas = |one: &Active<'_>| if one.spec.replicas == 0 { u32::MAX } else { one.spec.replicas };
+        let users = sorted(self.services_that(|one| mounts(one, most_replicas(one))).into_iter());
         let deployed = self.services_within(Reach::Namespace).filter(|(document, _)| !document.spec.single_run);
         let stopped: Vec<String> = deployed
             .map(|(document, name)| Active { app: &document.app, name, spec: &document.spec.services[name] })
             .filter(|one| mounts(one, u32::MAX))
-            .map(|one| one.dependent(None))
-            .filter(|one| !users.dependents.contains(one))
-            .map(|one| one.name)
+            .map(|one| one.dependent(None).name)
+            .filter(|name| users.dependents.iter().all(|user| user.name != *name))
             .collect();
         let warning = (!stopped.is_empty()).then(|| {
             format!(
@@ -155,6 +186,12 @@ impl View<'_> {
             )
         });
         build!(Dependents { warnings: warning.into_iter().chain(self.snapshot_loss(id)).collect(), ..users })
+    }
+
+    /// The stopped services that mount the volume with this name.
+    #[doc(hidden)]
+    pub fn stopped_volume_users(&self, name: &str) -> Vec<String> {
+        self.brain.state().stopped_services_with(&qualify(self.namespace, name))
     }
 
     /// The services of other apps that share a network or a volume with an app.

@@ -5,7 +5,7 @@ use rialto_protocol::model::machine_pool::{PoolChange, PoolSpec};
 use rialto_protocol::model::namespace::Namespace;
 use rialto_protocol::model::options::Tier;
 use rialto_protocol::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_SHARE, GPUS};
-use rialto_protocol::model::volume::{Named, VolumeMount};
+use rialto_protocol::model::volume::{Content, FileMount, Named, VolumeMount};
 use rialto_protocol::model::{Mode, OnLost, Resources, Restart, ServiceSpec, Singleton};
 use rialto_protocol::view::explain::Subject;
 use rialto_sim::World;
@@ -208,6 +208,43 @@ fn a_volume_keeps_its_machine_even_when_that_is_down() {
     story.cluster.scale("db", 0);
     story.cluster.world.depart(machine);
     story.wait(30_000, |story| story.machines().is_empty());
+}
+
+#[test]
+fn an_anonymous_volume_keeps_its_machine_while_its_service_exists() {
+    let mut story = Story::new(7, 1, 3);
+    story.start("other", service(1, 3_500));
+    story.start("db", service(1, 1_000));
+    let home = story.cluster.by_machine("db").iter().position(|tasks| *tasks == 1).unwrap();
+    super::local_data::keep_anonymous_volumes(&mut story.cluster, home, "db");
+    story.update(|spec| spec.max = 0);
+    for replicas in [1, 0] {
+        story.cluster.scale("db", replicas);
+        story.run(60_000);
+        assert_eq!((story.machines(), story.cluster.starts("db")), (vec![home], 1));
+        assert!(story.problems().contains("it stores an anonymous volume of db.main.1"), "{}", story.problems());
+    }
+    story.cluster.deploy("db", vec![("renamed", service(0, 1_000))]);
+    story.wait(60_000, |story| story.machines().is_empty());
+}
+
+#[test]
+fn a_pool_is_named_when_its_providers_image_or_namespace_is_removed() {
+    let mut story = Story::new(8, 1, 1);
+    story.cluster.world.call(0, Request::SetNamespace(Namespace::new("cloud"))).unwrap().unwrap();
+    let content = Content::Sealed(Named::Shared { name: "key".into(), external: true });
+    story.update(|spec| {
+        spec.provider.namespace = "cloud".into();
+        spec.provider.service.image = "provider:1".into();
+        let file = FileMount { path: "/key".into(), content, uid: 0, gid: 0, mode: 0o444 };
+        spec.provider.service.container.mounts.files.push(file);
+    });
+    let view = story.cluster.view(0);
+    assert_eq!(view.in_namespace("cloud").image_dependents("provider:1").names(), "pool cloud");
+    assert_eq!(view.in_namespace("cloud").secret_dependents("key").names(), "pool cloud");
+    assert_eq!(view.secret_dependents("key").names(), "");
+    let refusal = story.cluster.world.call(0, Request::RemoveNamespace { name: "cloud".into() }).unwrap().unwrap_err();
+    assert!(refusal.to_string().contains("remove these first: pool cloud"), "{refusal}");
 }
 
 #[test]

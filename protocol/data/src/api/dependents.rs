@@ -53,6 +53,13 @@ pub struct Dependent {
     pub through: Option<String>,
 }
 
+impl Dependent {
+    /// Something that uses the object directly.
+    pub fn named(name: String) -> Self {
+        Self { name, through: None }
+    }
+}
+
 impl Dependents {
     /// The dependents as a list for a message.
     pub fn names(&self) -> String {

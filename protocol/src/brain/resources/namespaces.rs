@@ -97,6 +97,8 @@ fn contents_of(env: &Env, namespace: &str) -> Vec<String> {
             });
         }
     }
+    let pools = index.pools.iter().filter(|pool| pool.spec.provider.namespace == namespace);
+    contents.extend(pools.map(|pool| format!("pool {}", pool.spec.name)));
     contents
 }
 

@@ -131,13 +131,14 @@ pub(in crate::brain) fn volume_remove(
     }
     // Another machine may be only unreachable, and still run a task on the volume.
     let is_elsewhere = volumes::holder(env, &volume.name).is_some_and(|(owner, _)| owner != me);
-    if (!force || is_elsewhere)
-        && volumes::holder(env, &volume.name).is_some_and(|(owner, held)| held.id == *id && (is_block || owner == me))
-        && let services = env.state.services_with(&volume.name)
-        && !services.is_empty()
-    {
+    let is_active =
+        volumes::holder(env, &volume.name).is_some_and(|(owner, held)| held.id == *id && (is_block || owner == me));
+    let mut services = env.state.services_with(&volume.name);
+    let may_force = !is_elsewhere || services.is_empty();
+    services.extend(env.state.stopped_services_with(&volume.name).into_iter().map(|name| format!("{name} (stopped)")));
+    if is_active && !services.is_empty() && !(force && may_force) {
         let service = crate::api::listed(services);
-        let hint = if is_elsewhere { "remove that service first" } else { "remove that service first, or use --force" };
+        let hint = if may_force { "remove that service first, or use --force" } else { "remove that service first" };
         return Err(RequestError::Denied(format!("volume {name} is referenced by {service}; {hint}")));
     }
     if is_block {

@@ -172,6 +172,19 @@ impl State {
         found
     }
 
+    /// The deployed services without replicas that mount the volume with this stored name once they are started.
+    pub(crate) fn stopped_services_with(&self, name: &str) -> Vec<String> {
+        let mut found = Vec::new();
+        for (app, document) in self.documents.iter().filter(|(_, one)| !one.deleted && !one.spec.single_run) {
+            for (service, spec) in document.spec.services.iter().filter(|(_, spec)| spec.replicas == 0) {
+                if !app.is_framework() && self.mounts_volume((app, service, spec), u32::MAX, name) {
+                    found.push(format!("{}/{service}", app.name));
+                }
+            }
+        }
+        found
+    }
+
     /// Whether a service mounts the volume with this stored name when it has `replicas` replicas.
     pub(crate) fn mounts_volume(
         &self,
