@@ -274,7 +274,7 @@ fn a_removal_reaches_the_copies_on_machines_that_are_down() {
     for is_primary_up in [true, false] {
         let mut cluster = mirrored(cluster(10, 5), db(&[("data", 2)]));
         let (id, primary, other) = (id_of(&cluster, DATA), holder(&cluster, DATA), secondary(&cluster, DATA));
-        let remove = || Request::VolumeRemove { id, force: false }.into();
+        let remove = || Request::VolumeRemove { id, force: true }.into();
         assert!(refusal(&mut cluster, primary, remove()).unwrap().contains("is in use by shop.db.1"));
         cluster.scale("shop", 0);
         cluster.run(5_000);

@@ -185,6 +185,6 @@ fn a_size_stays_reserved_until_the_volume_moves_or_is_removed() {
     cluster.run(20_000);
     assert_eq!((cluster.running("other"), free(&cluster)), (1, vec![3, 4, 4]));
     let id = cluster.view(0).volume("shop/data-2", None).unwrap().volume.id;
-    cluster.world.call(second, Request::VolumeRemove { id, force: false }).unwrap().unwrap();
+    cluster.world.call(second, Request::VolumeRemove { id, force: true }).unwrap().unwrap();
     cluster.wait("the second replica fits", 30_000, |cluster| cluster.running("other") == 2);
 }

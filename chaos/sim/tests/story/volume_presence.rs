@@ -173,7 +173,7 @@ fn the_volume_of_a_stopped_replica_has_a_warning() {
     let mut cluster = TestCluster::new(6, 1);
     cluster.deploy("shop", vec![("db", ServiceSpec { replicas: 2, ..mounting("data-{{.Task.Slot}}") })]);
     cluster.wait("the tasks", 60_000, |cluster| cluster.running("shop") == 2);
-    for (replicas, expected) in [(2, [(1, 0), (1, 0)]), (1, [(1, 0), (0, 1)]), (0, [(0, 1), (0, 1)])] {
+    for (replicas, expected) in [(2, [(1, 0), (1, 0)]), (1, [(1, 0), (0, 1)]), (0, [(1, 0), (1, 0)])] {
         cluster.scale("shop", replicas);
         cluster.run(5_000);
         let view = cluster.view(0);

@@ -376,8 +376,6 @@ impl Sequence {
                 self.refuse(at, &["volume", "backup", "absent", &file.to_string_lossy()])?;
                 ensure!(fs::read(&file)? == b"an earlier backup", "a failed backup has replaced its file");
             }
-            // No service mounts the volume of a replica that is scaled away.
-            Mistake::RemoveMountedVolume if self.model.spec.db == 0 => {}
             Mistake::RemoveMountedVolume => self.refuse(at, &["volume", "rm", &volume_name(1)])?,
         }
         let after = self.snapshot(at)?;
