@@ -377,7 +377,10 @@ Examples:
   rialto rollback shop --to 5f3a09
 
 Restarts, dispatched jobs and rollout commands other than `rollback` do not count as changes. A
-removed app can be restored for as long as its history is retained.")]
+removed app can be restored for as long as its history is retained.
+
+The plan is printed first. A terminal is asked if the rollback stops a service, changes a volume or
+undoes another rollback. With --to, repeating the command changes nothing.")]
 pub struct Rollback {
     /// Name of the app.
     #[arg(value_name = "APP", value_parser = app_to_roll_back)]
@@ -385,6 +388,9 @@ pub struct Rollback {
     /// Revision to restore, or its last digits from `rialto history` [default: the previous one].
     #[arg(long, value_name = "REVISION")]
     pub to: Option<String>,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 /// Show a summary of the cluster as the peer sees it.

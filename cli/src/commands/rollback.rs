@@ -1,9 +1,11 @@
-//! `rialto rollback`: selects an earlier revision of an app and restores it.
+//! `rialto rollback`: selects an earlier revision of an app and restores it. `preview` shows its plan first.
+
+mod preview;
 
 use std::collections::BTreeSet;
 
 use rialto_client::{Client, new_change};
-use rialto_protocol::api::TypedHistory;
+use rialto_protocol::api::{TypedHistory, TypedRevision};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::images::digest_of;
 
@@ -14,22 +16,23 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, one_line, report};
 
 pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Result<(), Failure> {
-    let Rollback { app, to } = rollback;
+    let Rollback { app, to, .. } = &rollback;
     // `--to` may name a revision of an earlier generation.
-    let history = client.typed_history(&app, to.is_some()).await?.data;
-    let revision = match &to {
+    let history = client.typed_history(app, to.is_some()).await?.data;
+    let revision = match to {
         Some(to) => named(&history, to)?,
         None => before_the_last(&history)?,
     };
-    let changed = client.rollback(&app, revision, new_change()).await?.data;
+    preview::confirm(client, &rollback, &history, revision).await?;
+    let changed = client.rollback(app, revision, new_change()).await?.data;
     match changed.changed {
         true => report(format!("rolled {app} back to revision {}", short(revision))),
         false => report(format!("{app} already matches revision {}", short(revision))),
     }
-    if let Ok(current) = client.app(&app).await {
+    if let Ok(current) = client.app(app).await {
         unpinned_steps(&current.data.spec).iter().for_each(|note| report(format!("note: {}", one_line(note))));
     }
-    warn_if_stuck(client, &app).await;
+    warn_if_stuck(client, app).await;
     out.data(&changed, String::new)
 }
 
@@ -68,6 +71,14 @@ fn named<'a>(history: &'a TypedHistory, to: &str) -> Result<&'a str, Failure> {
     }
 }
 
+/// The changes that a rollback can undo, newest first.
+fn changes(history: &TypedHistory) -> impl Iterator<Item = &TypedRevision> {
+    // Restarts, rollout commands and dispatched runs do not count as changes.
+    let changes = history.revisions.iter().rev().filter(|revision| revision.kind.alters_spec());
+    // An automatic rollback belongs to the change before it. Undoing it alone would restore the failed spec.
+    changes.skip_while(|revision| revision.by_steward)
+}
+
 /// Finds the revision before the app's last change. Fails if concurrent changes make that ambiguous.
 fn before_the_last(history: &TypedHistory) -> Result<&str, Failure> {
     let app = &history.app;
@@ -76,11 +87,7 @@ fn before_the_last(history: &TypedHistory) -> Result<&str, Failure> {
         return Err(Failure::new(Exit::Refused, message)
             .hint(format!("list the revisions with `rialto history {app}` and choose one with --to")));
     }
-    // Restarts, rollout commands and dispatched runs do not count as changes.
-    let changes = history.revisions.iter().rev().filter(|revision| revision.kind.alters_spec());
-    // An automatic rollback belongs to the change before it. Undoing it alone would restore the failed spec.
-    let changes = changes.skip_while(|revision| revision.by_steward);
-    let mut revisions = changes.map(|revision| revision.row.revision.as_str());
+    let mut revisions = changes(history).map(|revision| revision.row.revision.as_str());
     let last = revisions.next();
     // A retried change may be listed twice.
     revisions.find(|revision| Some(*revision) != last).ok_or_else(|| {

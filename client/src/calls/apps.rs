@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hyper::Method;
+use rialto_protocol::api::plan::WordedPlan;
 use rialto_protocol::api::{
     App, AppList, Apps, Changed, DeployBody, DeployCheck, DeployCheckBody, DispatchBody, Envelope, Explanation,
     History, ImagesBody, LogLine, Resolved, RollbackBody, RolloutBody, Rollouts, RunBody, ScaleBody, ScheduleList,
@@ -10,6 +11,7 @@ use rialto_protocol::api::{
 };
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
+use serde::Deserialize;
 
 use super::{Query, Wait, escaped};
 use crate::transport::Call;
@@ -26,6 +28,18 @@ impl Client {
     /// Like [`Client::history`], and also classifies each revision.
     pub async fn typed_history(&self, app: &str, all: bool) -> Result<Envelope<TypedHistory>, Error> {
         self.call_json(history_call(app, all)).await
+    }
+
+    /// Returns the changes that a rollback to the revision with this full ID would make
+    /// (`GET /v1/apps/{app}/history/{revision}`).
+    pub async fn rollback_plan(&self, app: &str, revision: &str) -> Result<WordedPlan, Error> {
+        #[derive(Deserialize)]
+        struct Detail {
+            rollback: WordedPlan,
+        }
+        let call = Call::get(format!("/v1/apps/{}/history/{}", escaped(app), escaped(revision)));
+        let detail: Envelope<Detail> = self.call_json(call).await?;
+        Ok(detail.data.rollback)
     }
 
     /// Restores an app to the revision `to` (`POST /v1/apps/{app}/rollback`).

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::effect::Reply;
 use rialto_protocol::event::{Description, Request};
 use rialto_protocol::model::{
     Batch, CatchUp, FailureAction, Mode, Pace, Restart, RolloutCommand, RolloutPolicy, Schedule, Sequence, ServiceSpec,
@@ -190,6 +191,25 @@ fn a_rollback_keeps_the_current_replica_count() {
     let (change, author, app, service) = (ChangeId([99; 16]), "test".into(), APP.into(), None);
     cluster.ask(Request::Rollout { change, author, app, service, word: RolloutCommand::Back });
     cluster.wait("as many of the first", 60_000, |cluster| of_version(cluster, "1") == 9 && phase(cluster) == "done");
+}
+
+#[test]
+fn a_repeated_rollback_does_not_return_to_the_revision_that_it_has_left() {
+    let mut cluster = TestCluster::new(33, 3);
+    let policy = RolloutPolicy::default();
+    cluster.deploy(APP, web("1", &["forever"], &policy));
+    cluster.wait("the first", 20_000, |cluster| of_version(cluster, "1") == 6);
+    cluster.deploy(APP, web("2", &["forever"], &policy));
+    cluster.wait("the second", 60_000, |cluster| of_version(cluster, "2") == 6 && phase(cluster) == "done");
+    // The command is repeated at once, and after the rollback has ended.
+    for (id, pause_ms) in [(97, 0), (98, 60_000), (99, 60_000)] {
+        let (change, author, app, service) = (ChangeId([id; 16]), "test".into(), APP.into(), None);
+        let request = Request::Rollout { change, author, app, service, word: RolloutCommand::Back };
+        let reply = cluster.world.call(0, request).unwrap().unwrap();
+        assert!(matches!(reply, Reply::Changed { changed, .. } if changed == (id == 97)), "{id}: {reply:?}");
+        cluster.run(pause_ms);
+    }
+    assert_eq!((of_version(&cluster, "1"), of_version(&cluster, "2")), (6, 0));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::{Origin, Requests};
 use crate::base::ids::AppId;
 use crate::brain::env::Env;
 use crate::brain::steward;
-use crate::effect::RequestError;
+use crate::effect::{Reply, RequestError};
 use crate::ledger::Edit;
 use crate::model::access::Scope;
 use crate::model::limits::REPLICAS_MAX;
@@ -93,6 +93,13 @@ impl Requests {
             let revision = if word == RolloutCommand::Resume && !has_failed { 0 } else { revision };
             let order = RolloutRequest { revision, word };
             return self.change(env, origin, app, &Edit::Order { service, order }, "ordered");
+        }
+        // A second rollback would return to the revision that the first one has left.
+        let order = env.state.documents()[&app].orders.get(&service);
+        let is_ordered_back = order.is_some_and(|order| order.word == word && order.revision == revision);
+        if is_ordered_back || progress.as_ref().is_some_and(|held| held.back && held.to == revision) {
+            env.cx.reply_when_durable(origin.request, Reply::Changed { app, copies: 1, changed: false });
+            return Ok(());
         }
         // If the steward has not reported on this revision yet, use the previous rollout, or else the document.
         let from = match progress {

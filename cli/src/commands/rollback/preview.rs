@@ -1,0 +1,77 @@
+//! Shows what a rollback does before it happens, and asks if that may not be what the user means.
+
+use rialto_client::Client;
+use rialto_protocol::api::plan::{Change, FieldChange, ServicePlan};
+use rialto_protocol::api::{TypedHistory, listed};
+use rialto_protocol::model::change::ChangeKind;
+
+use crate::args::Rollback;
+use crate::commands::history::short;
+use crate::commands::plan;
+use crate::exit::Failure;
+use crate::output::{one_line, report};
+use crate::prompt;
+
+/// The fields of a service that select its data, or say how that is protected.
+const DATA_FIELDS: [&str; 3] = ["container.mounts.volumes", "container.mounts.binds", "metadata.options.volumes"];
+
+/// Prints the plan of a rollback to `revision`. A terminal is asked if it stops a service, concerns data, or undoes
+/// another rollback.
+pub async fn confirm(
+    client: &Client,
+    options: &Rollback,
+    history: &TypedHistory,
+    revision: &str,
+) -> Result<(), Failure> {
+    let app = &options.app;
+    let mut needs_consent = false;
+    match client.rollback_plan(app, revision).await {
+        Ok(found) => {
+            report(plan::format(&found, false, false).trim_end());
+            let stopped = found.services.iter().filter(|one| stops(one));
+            let stopped = listed(stopped.map(|one| format!("{app}.{}", one.service)));
+            if !stopped.is_empty() {
+                report(format!("warning: the rollback stops {}", one_line(&stopped)));
+            }
+            needs_consent = !stopped.is_empty() || found.services.iter().any(concerns_data);
+        }
+        // The first release lacks the route. A fault of the revision fails the rollback itself.
+        Err(error) => {
+            report(format!("warning: cannot show what the rollback changes: {}", one_line(&error.to_string())))
+        }
+    }
+    if options.to.is_none() {
+        let last = super::changes(history).next().map(|change| change.kind);
+        if matches!(last, Some(ChangeKind::Rollback | ChangeKind::ServiceRollback)) {
+            report("warning: the last change was a rollback, and this undoes it; --to selects a fixed revision");
+            needs_consent = true;
+        }
+        if let Some(earlier) = before_the_last_deploy(history).filter(|_| last == Some(ChangeKind::Scale)) {
+            report(format!(
+                "note: this undoes only the last stop, start or scale; `rialto rollback {app} --to {}` undoes the last \
+                 deploy",
+                short(earlier)
+            ));
+        }
+    }
+    prompt::confirm(&format!("roll {app} back to revision {}?", short(revision)), options.yes || !needs_consent)
+}
+
+/// Whether a service is left without tasks.
+fn stops(service: &ServicePlan) -> bool {
+    let empties = |field: &FieldChange| field.field == "replicas" && field.after.as_deref() == Some("0");
+    service.change == Change::Removed || service.change == Change::Changed && service.fields.iter().any(empties)
+}
+
+fn concerns_data(service: &ServicePlan) -> bool {
+    let is_data = |field: &FieldChange| DATA_FIELDS.iter().any(|start| field.field.starts_with(start));
+    service.change == Change::Changed && service.fields.iter().any(is_data)
+}
+
+/// The revision before the app's last deploy, unless a rollback has undone that deploy already.
+fn before_the_last_deploy(history: &TypedHistory) -> Option<&str> {
+    let mut changes = super::changes(history).skip_while(|change| change.kind == ChangeKind::Scale);
+    let deploy = changes.next().filter(|change| change.kind == ChangeKind::Deploy)?;
+    // A retried change may be listed twice.
+    changes.map(|change| change.row.revision.as_str()).find(|revision| *revision != deploy.row.revision)
+}
