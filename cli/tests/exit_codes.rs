@@ -336,13 +336,24 @@ fn a_revision_of_an_earlier_generation_can_be_named() {
             let revisions = [row("1a", 1), row("2b", 2)];
             response.json(json!({ "app": "shop", "generation": 2, "revisions": revisions, "conflicts": [] }));
         }
+        "/v1/apps/shop/history/1a" => {
+            let db =
+                json!({ "service": "db", "change": "removed", "fields": [], "starts": 0, "restarts": 0, "stops": 1 });
+            response.json(json!({ "rollback": { "app": "shop", "is_new": false, "services": [db], "notes": [] } }));
+        }
         "/v1/apps/shop/rollback" => {
             assert_eq!(request.json()["to"], "1a");
             response.json(json!({ "app": "shop", "generation": 2, "copies": 3, "changed": true }));
         }
         _ => response.refuse(404, "not_found", "?"),
     });
-    assert_eq!(invoke(&peer, "rollback shop --to 1a"), (0, String::new(), "rolled shop back to revision 1a\n".into()));
+    let printed = "\
+shop
+└─ - db: removed; 1 task stops
+warning: the rollback stops shop.db
+rolled shop back to revision 1a
+";
+    assert_eq!(invoke(&peer, "rollback shop --to 1a"), (0, String::new(), printed.into()));
 }
 
 /// Writing the whole spec would overwrite concurrent changes.
