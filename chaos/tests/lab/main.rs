@@ -96,6 +96,7 @@ mod lab_quotas;
 mod lab_recovery;
 mod lab_registry;
 mod lab_registry_faults;
+mod lab_repeats;
 mod lab_replacements;
 mod lab_replicas;
 mod lab_restart;

@@ -183,3 +183,19 @@ fn the_volume_of_a_stopped_replica_has_a_warning() {
         assert!(found.iter().flat_map(|one| &one.warnings).all(|text| text.contains("stopped replica of shop.db")));
     }
 }
+
+#[test]
+fn only_force_removes_the_volume_of_a_stopped_service() {
+    for name in ["data", "data-{{.Task.Slot}}"] {
+        let mut cluster = TestCluster::new(7, 1);
+        cluster.deploy("shop", vec![("db", mounting(name))]);
+        let id = placed(&mut cluster).1[0];
+        cluster.scale("shop", 0);
+        cluster.run(5_000);
+        assert_eq!(cluster.view(0).volume_dependents(&id).names(), "shop.db (stopped)");
+        let refusal = cluster.world.call(0, Request::VolumeRemove { id, force: false }).unwrap().unwrap_err();
+        assert!(refusal.to_string().contains("is referenced by shop/db (stopped)"), "{refusal}");
+        cluster.world.call(0, Request::VolumeRemove { id, force: true }).unwrap().unwrap();
+        assert_eq!(cluster.view(0).volumes(), []);
+    }
+}
