@@ -78,8 +78,9 @@ impl<D: Disk> Mirror<D> {
     /// Whether the pending swap would promote this copy although that order has ended. An attempt that is under way can
     /// still succeed. The copy then finds itself named, as after a restart.
     fn is_promotion_withdrawn(&self) -> bool {
+        // After a rollback, the name in the known value proves nothing.
         let is_promotion = self.register.proposed().is_some_and(|next| next.primary == self.me)
-            && self.saved.register.as_ref().is_some_and(|known| known.primary != self.me);
+            && self.saved.register.as_ref().is_some_and(|known| known.primary != self.me || self.may_be_rolled_back());
         is_promotion && self.primary.is_none() && !matches!(self.plan(), Plan::Swap(_))
     }
 

@@ -234,6 +234,22 @@ fn a_withdrawn_promotion_is_not_repeated() -> Verdict {
 }
 
 #[test]
+fn a_former_primary_stops_accepting_a_loss_after_a_rollback_when_its_order_ends() -> Verdict {
+    let mut world = filled(2, 31, None)?;
+    world.cut(0, 1, MINUTE);
+    world.inject(PowerLoss, 0, 5_000);
+    world.until(4_000, "the failover", |world| world.serving() == Some(1))?;
+    commit(&mut world, 1, 2)?;
+    world.inject(NoQuorum, 1, MINUTE);
+    world.roll_back(1);
+    world.inject(LostSwaps, 0, 15_000);
+    promote(&mut world, 0, true);
+    world.run(20_000)?;
+    assert_eq!(world.serving(), Some(1));
+    world.finish()
+}
+
+#[test]
 fn a_copy_learns_of_a_hand_over_without_its_predecessor() -> Verdict {
     let mut world = filled(2, 31, None)?;
     let swaps = world.counts.swaps;
