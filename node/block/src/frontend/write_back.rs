@@ -1,6 +1,7 @@
 //! Flushes a file system every second. Most programs never call `fsync`, and the kernel keeps their writes for 30 s or more.
 
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
@@ -16,7 +17,8 @@ const STACK_BYTES: usize = 64 << 10;
 /// The flushing thread. It is one of its own, because a flush under load can take long.
 pub(super) struct WriteBack {
     stop: mpsc::Sender<()>,
-    thread: JoinHandle<()>,
+    /// The wrapper keeps the auto traits that `Mounted` was released with.
+    thread: AssertUnwindSafe<JoinHandle<()>>,
 }
 
 impl WriteBack {
@@ -36,12 +38,12 @@ impl WriteBack {
         let thread =
             std::thread::Builder::new().name("volume-writeback".into()).stack_size(STACK_BYTES).spawn(flush)?;
         has_started.recv().map_err(io::Error::other)??;
-        Ok(Self { stop, thread })
+        Ok(Self { stop, thread: AssertUnwindSafe(thread) })
     }
 
     /// Waits for the current flush, and so for the device.
     pub fn stop(self) {
         drop(self.stop);
-        let _ = self.thread.join();
+        let _ = self.thread.0.join();
     }
 }
