@@ -8,7 +8,7 @@ import { badge, card, facts } from "../core/widgets.js";
 
 /**
  * The state of the backup that needs the most attention.
- * @param {Api.TypedStatus} status
+ * @param {Api.Status} status
  */
 function state({ backup, volume_backups: volumes = [] }) {
   if (backup?.error || volumes.some(({ failed }) => failed)) return badge("failed", "bad");
@@ -30,9 +30,9 @@ function volumeSummary(volumes) {
 /** @param {AbortSignal} signal */
 export function backupCard(signal) {
   const root = h("div", { class: "backup" });
-  /** @returns {Promise<Api.TypedStatus>} */
+  /** @returns {Promise<Api.Status>} */
   const load = () => api.get("/v1/status", { signal });
-  const render = (/** @type {Api.TypedStatus} */ status) => {
+  const render = (/** @type {Api.Status} */ status) => {
     const { policy, last } = status.backup ?? {};
     const volumes = status.volume_backups ?? [];
     if (!policy && !volumes.length) return null;
