@@ -76,7 +76,14 @@ impl<'a> History<'a> {
     /// The first scheduled time that no backup has covered.
     pub fn scheduled(&self) -> Option<u64> {
         let last = self.last_success().map_or(self.since, |(_, success)| success.began_at);
-        next_run(&self.policy.schedule, last, self.now)
+        self.next_after(last)
+    }
+
+    /// The first scheduled time after a result. One that counts may be ahead of the clock, and it hides the later ones.
+    /// If the schedule ignored it, a backup would be due again after each.
+    fn next_after(&self, at: u64) -> Option<u64> {
+        let now = if self.is_past(at) { self.now.max(at) } else { self.now };
+        next_run(&self.policy.schedule, at, now)
     }
 
     pub fn is_overdue(&self) -> bool {
@@ -91,7 +98,7 @@ impl<'a> History<'a> {
         let failures = self.failures();
         let Some((_, last)) = failures.last() else { return self.scheduled() };
         let retry = retry_at(failures.iter().map(|(_, failure)| *failure));
-        Some(next_run(&self.policy.schedule, last.at, self.now).map_or(retry, |scheduled| scheduled.min(retry)))
+        Some(self.next_after(last.at).map_or(retry, |scheduled| scheduled.min(retry)))
     }
 
     /// The machine for the next run. The last successful one stays. One that fails
@@ -158,6 +165,15 @@ mod tests {
         assert!(at(&all, now).last_success().is_none() && at(&all, now).due().unwrap() <= now);
         all.settings.insert(PEERS[1], Setting { version: 2, ..Setting::default() });
         assert!(History::of(&all, now).is_none());
+    }
+
+    #[test]
+    fn a_result_that_is_minutes_ahead_does_not_make_one_backup_follow_another() {
+        let mut all = hourly();
+        let now = SINCE + 2 * HOUR;
+        runs(&mut all, PEERS[0]).success = success(now + AHEAD_MS_MAX / 2);
+        runs(&mut all, PEERS[1]).success = success(now);
+        assert_eq!(at(&all, now).due(), Some(now - 1 + HOUR));
     }
 
     #[test]
