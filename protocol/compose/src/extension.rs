@@ -108,6 +108,9 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
             |text: &str| text.parse::<u32>().map_err(|_| format!("invalid number of replicas '{}'", shown(text)));
         service.rollout.max_unavailable = reader.value(&entry.value, &join(path, "max_unavailable"), read);
     }
+    if let Some(entry) = level.remove("drill") {
+        super::drill::read(reader, entry.value, &join(path, "drill"), service);
+    }
     if let Some(entry) = level.remove("progress_deadline") {
         let path = join(path, "progress_deadline");
         service.rollout.progress_deadline_ms = reader.value(&entry.value, &path, duration);

@@ -25,6 +25,7 @@ mod devices;
 mod dialect;
 mod docker_socket;
 mod dotenv;
+mod drill;
 mod environment;
 mod expansion;
 mod extends;

@@ -79,12 +79,13 @@ fn backup(reader: &mut Reader, node: Node, path: &str) -> Option<BackupPolicy> {
         secret: scalar(reader, &mut level, path, "secret", |name| secret(&known, name)),
         schedule: scalar(reader, &mut level, path, "schedule", schedule).unwrap_or_default(),
         keep: keep(reader, &mut level, path, &keys::BACKUP_KEEP),
-        dump: level.remove("dump").map(|one| dump(reader, one.value, &join(path, "dump"))).unwrap_or_default(),
+        dump: level.remove("dump").map(|one| command(reader, one.value, &join(path, "dump"))).unwrap_or_default(),
         disabled: false,
     }))
 }
 
-fn dump(reader: &mut Reader, node: Node, path: &str) -> Vec<String> {
+/// Parses a list of words, or a line for `/bin/sh`.
+pub(super) fn command(reader: &mut Reader, node: Node, path: &str) -> Vec<String> {
     if node.scalar().is_none() {
         return service::command(reader, node, path);
     }
@@ -138,7 +139,7 @@ pub(super) fn scalar<T>(
     reader.value(&level.remove(key)?.value, &join(path, key), read)
 }
 
-fn schedule(text: &str) -> Result<String, String> {
+pub(super) fn schedule(text: &str) -> Result<String, String> {
     schedule_fault(text).map_or_else(|| Ok(text.into()), Err)
 }
 

@@ -228,6 +228,8 @@ impl View<'_> {
     fn typed(&self, reach: Reach) -> TypedStatus {
         let (mut status, volume_backups) = (self.status_within(reach), self.backup_statuses(reach));
         status.warnings.extend(self.backup_warnings(&volume_backups));
+        let drills = self.drill_statuses(reach);
+        status.warnings.extend(self.drill_warnings(&drills));
         let detail = (status.holding_back > 0).then(|| self.hold_detail(status.holding_back)).flatten();
         let hold = detail.and_then(|detail| {
             let index = status.warnings.iter().position(|warning| *warning == hold_warning(&detail))?;
@@ -241,6 +243,7 @@ impl View<'_> {
             status,
             hold,
             volume_backups,
+            drills,
             backup: None,
             pools: Vec::new(),
             services_sleeping,

@@ -19,6 +19,7 @@ use crate::model::copies::{CopyReport, Fault, Room};
 use crate::model::copy_records::ConversionPhase;
 use crate::model::format::count;
 use crate::model::namespace::{cli_for, unqualify};
+use crate::model::snapshots::{Origin, REPLACED_HOURS, Snapshot};
 
 /// The maximum number of messages about block volumes in one status.
 const REMARKS_MAX: usize = 20;
@@ -55,7 +56,32 @@ impl View<'_> {
             let (name, sites) = (unqualify(stored).1, listed(sites.into_iter().map(String::from)));
             status.notes.push(format!("volume {name} has copies in the sites {sites}; {CROSSING_COST}"));
         }
+        let superseded = layout.superseded.iter().map(|(peer, number)| self.undo_advice(stored, peer, *number));
+        status.superseded = superseded.collect();
         Some(status)
+    }
+
+    /// Says how to get the writes back that a forced promotion has discarded.
+    fn undo_advice(&self, stored: &str, machine: &PeerId, number: u32) -> String {
+        let (namespace, name) = unqualify(stored);
+        format!(
+            "the newer data on {} stays for {REPLACED_HOURS} hours from that machine's return; `{} volume restore {name} \
+             --from {}` then brings it back",
+            self.name_of(machine),
+            cli_for(namespace),
+            Snapshot::new(number, 0, Origin::Restore).id
+        )
+    }
+
+    /// Whether a block volume is in use, and nothing can write to it.
+    pub fn is_blocked_mirror(&self, id: &VolumeId) -> bool {
+        let Some((_, volume)) = self.brain.index().volumes.of_block(id) else { return false };
+        self.mirror_status(id, &volume.name).is_some_and(|status| status.state == MIRROR_BLOCKED)
+    }
+
+    /// The stored name of a block volume.
+    pub fn name_of_mirror(&self, id: &VolumeId) -> Option<String> {
+        self.brain.index().volumes.of_block(id).map(|(_, volume)| volume.name.clone())
     }
 
     fn copy_row(&self, block: &BlockVolume, machine: &PeerId, report: &CopyReport) -> CopyRow {

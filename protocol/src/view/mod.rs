@@ -3,6 +3,7 @@
 //! Each submodule adds methods to [`View`] for one subject. [`cursor`] tracks a reader's position in an event log.
 
 mod advice;
+mod app_backups;
 mod app_claims;
 mod apps;
 mod auto_resources;
@@ -18,6 +19,7 @@ mod dependents;
 mod disk_use;
 mod disks;
 mod drains;
+mod drills;
 mod endpoints;
 mod events;
 mod exits;
@@ -104,6 +106,7 @@ pub use certificate_work::{CertificateNeeds, CertificateWork};
 pub use certificates::CertificateSource;
 pub use cluster_backups::{BackupTurn, OwnImage};
 pub use disk_use::DiskWatch;
+pub use drills::DrillDuties;
 pub use endpoints::{Endpoint, Endpoints};
 pub use gateways::Gateways;
 pub use image_builds::{ImageBuild, ImageSurvey};

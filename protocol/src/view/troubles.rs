@@ -69,10 +69,11 @@ impl Trouble {
 
 impl View<'_> {
     /// The troubles that the ledger and the failure detector show, in all namespaces. A text names nothing of another
-    /// namespace. Single runs and frameworks are left out, because their callers see their results.
+    /// namespace. Single runs, frameworks and the copies of drills are left out, because their callers see their results.
     pub fn troubles(&self) -> Vec<Trouble> {
         let mut all = self.machine_troubles();
-        for (_, document) in self.apps_within(Reach::Cluster).filter(|(_, document)| !document.spec.single_run) {
+        let is_watched = |document: &Document| !document.spec.single_run && document.spec.drill_mark().is_none();
+        for (_, document) in self.apps_within(Reach::Cluster).filter(|(_, document)| is_watched(document)) {
             for name in document.spec.services.keys() {
                 all.extend(self.rollout_trouble(document, name));
                 all.extend(self.task_trouble(document, name));
@@ -84,6 +85,7 @@ impl View<'_> {
             let trouble = |text| Trouble::new(Trouble::BACKUP_FAILED, Some(&backup.namespace), &backup.volume, text);
             all.extend(view.backup_warnings(std::slice::from_ref(&backup)).into_iter().map(trouble));
         }
+        all.extend(self.drill_troubles());
         all.extend(self.certificate_troubles());
         all.extend(self.token_troubles());
         all

@@ -104,6 +104,11 @@ impl View<'_> {
         self.backup_settings(stored).is_some()
     }
 
+    /// The target of the volume with this stored name, and the name of its secret in the namespace.
+    pub(super) fn backup_destination(&self, stored: &str) -> Option<(Target, String)> {
+        self.backup_settings(stored)?.destination()
+    }
+
     /// The record of a volume, unless it is from an earlier namespace of the same name.
     fn backup_record(&self, stored: &str) -> Option<&BackupRecord> {
         let (index, namespace) = (self.brain.index(), unqualify(stored).0);

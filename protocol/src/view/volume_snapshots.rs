@@ -16,7 +16,8 @@ use crate::model::namespace::{qualify, unqualify};
 use crate::model::options::DeclaredVolume;
 use crate::model::protection::SnapshotPolicy;
 use crate::model::resources::DISK_BYTES;
-use crate::model::snapshots::{Origin, Snapshot, SnapshotFailure, SnapshotRecord};
+use crate::model::setting::Report;
+use crate::model::snapshots::{Origin, Snapshot, SnapshotFailure, SnapshotRecord, SupersededCopy};
 use crate::wire::PROTOCOL_POOL;
 
 /// The maximum number of failed schedules that `status` names.
@@ -30,6 +31,8 @@ pub struct SnapshotAt {
     pub snapshot: Snapshot,
     /// An estimate of the size of its files, in bytes.
     pub content_bytes: u64,
+    /// Whether it is a copy that a forced promotion has superseded. `at` then names the machine that has set it aside.
+    pub is_superseded_copy: bool,
 }
 
 /// What this machine must do about the snapshots of one of its volumes.
@@ -65,7 +68,7 @@ fn row_of(at: &VolumeAt, snapshot: &Snapshot) -> SnapshotRow {
 
 impl SnapshotAt {
     pub fn new(at: VolumeAt, snapshot: Snapshot) -> Self {
-        Self { content_bytes: snapshot.bytes, at, snapshot }
+        Self { content_bytes: snapshot.bytes, at, snapshot, is_superseded_copy: false }
     }
 
     /// Describes the snapshot for the API.
@@ -134,12 +137,26 @@ impl View<'_> {
         if all.is_empty() {
             return Err(NoVolume::Missing(name.into()));
         }
-        let mut snapshots: Vec<(&VolumeAt, Snapshot)> = Vec::new();
-        for at in &all {
-            snapshots.extend(self.snapshots_of(at.volume.id).into_iter().map(|snapshot| (at, snapshot)));
+        let mut snapshots = self.superseded_copies(Some(name));
+        for at in all {
+            let own = self.snapshots_of(at.volume.id).into_iter();
+            snapshots.extend(own.map(|snapshot| SnapshotAt::new(at.clone(), snapshot)));
         }
-        snapshots.order_by_key(|(_, snapshot)| snapshot.taken_at);
-        Ok(build!(SnapshotList { snapshots: snapshots.iter().map(|(at, snapshot)| row_of(at, snapshot)).collect() }))
+        snapshots.order_by_key(|found| found.snapshot.taken_at);
+        Ok(build!(SnapshotList { snapshots: snapshots.iter().map(SnapshotAt::row).collect() }))
+    }
+
+    /// The copies that machines have set aside, of the volumes with this name or ID, or else of all in the namespace.
+    fn superseded_copies(&self, name: Option<&str>) -> Vec<SnapshotAt> {
+        let locate = |report: Report<SupersededCopy>| {
+            let SupersededCopy { volume, snapshot, .. } = report.value;
+            let found = self.volume(&volume.hex(), None).ok().filter(|_| snapshot.is_valid())?;
+            name.is_none_or(|name| is_called(&found.volume, name)).then_some(())?;
+            let machine = self.name_of(&report.peer);
+            let at = VolumeAt { owner: report.peer, machine, reachable: self.is_up_now(&report.peer), ..found };
+            Some(SnapshotAt { is_superseded_copy: true, ..SnapshotAt::new(at, snapshot) })
+        };
+        self.reports().into_iter().filter_map(locate).collect()
     }
 
     /// The snapshots with this ID, in the volumes with this name or ID, or else in all of the namespace's.
@@ -149,9 +166,10 @@ impl View<'_> {
         let found = self.volumes_that(is_meant).into_iter().filter_map(|at| Some((find(at.volume.id)?, at)));
         let sized = |(snapshot, at): (Snapshot, VolumeAt)| {
             let content_bytes = self.primary_report(at.volume.id).map_or(snapshot.bytes, |report| report.used);
-            SnapshotAt { at, snapshot, content_bytes }
+            SnapshotAt { content_bytes, ..SnapshotAt::new(at, snapshot) }
         };
-        found.map(sized).collect()
+        let superseded = self.superseded_copies(name).into_iter().filter(|copy| copy.snapshot.id == id);
+        found.map(sized).chain(superseded).collect()
     }
 
     /// Sums up the snapshots of the volume in a row of [`View::volumes`].

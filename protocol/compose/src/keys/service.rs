@@ -394,6 +394,7 @@ pub const EXTENSION: Level = Level {
             Integer(0, UNAVAILABLE_MAX as i64),
             "no rollout, drain, move or preemption stops a task if more replicas would then be down",
         ),
+        supported("drill", Map(&DRILL), "restores the app's backups into an isolated copy, and checks that it works"),
         supported("sidecar_of", Text, "run one task next to each task of this service, with its network and volumes"),
         supported("progress_deadline", Duration, "a rollout fails after this long without progress"),
         supported(
@@ -435,6 +436,21 @@ pub const AUTOSCALE: Level = Level {
             "the time without requests after which a service with `min: 0` sleeps; default `10m`",
         ),
         supported("scale_down_delay", Duration, "how long the load must stay low before tasks stop; default `5m`"),
+    ],
+};
+
+pub const DRILL: Level = Level {
+    name: "drill",
+    path: "services.NAME.x-rialto.drill",
+    keys: &[
+        supported("schedule", Text, "a cron expression in UTC for the drills of the whole app"),
+        supported(
+            "command",
+            Command,
+            "a command that must succeed in the copy of the service; `/bin/sh` runs a string",
+        ),
+        supported("load", Command, "a command that reads the dump of the service's volume from its input"),
+        supported("timeout", Duration, "the time for the copy to become healthy, and for `command`; default 5m"),
     ],
 };
 

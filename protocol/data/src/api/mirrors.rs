@@ -36,6 +36,9 @@ pub struct MirrorStatus {
     /// Remarks that need no action, such as that the copies are in several sites.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// For each copy whose newer writes a forced promotion has discarded, a message that says how to get them back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub superseded: Vec<String>,
 }
 
 /// One copy of a block volume.

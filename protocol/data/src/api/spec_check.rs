@@ -149,6 +149,9 @@ fn check_service(service: &ServiceSpec) -> Result<(), Fault> {
     if let Some((field, message)) = service.volume_options_fault().or_else(|| service.routes_fault()) {
         return fault(&format!(".metadata.options.{field}"), message);
     }
+    if let Some((key, message)) = service.options().drill.as_ref().and_then(|drill| drill.fault(service)) {
+        return fault(&format!(".metadata.options.drill.{key}"), message);
+    }
     match service.stop_grace_ms {
         Some(grace) if grace > GRACE_MS_MAX => {
             fault(".stop_grace_ms", format!("{grace} ms exceeds the limit of one day"))

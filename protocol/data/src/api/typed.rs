@@ -82,6 +82,9 @@ pub struct TypedStatus {
     /// The volumes that have scheduled backups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volume_backups: Vec<super::VolumeBackupStatus>,
+    /// The apps that have scheduled drills, or the result of one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drills: Vec<super::DrillStatus>,
     /// The scheduled backup of the cluster, if there is one and the caller is a cluster administrator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<ClusterBackupStatus>,
@@ -127,6 +130,8 @@ struct ReceivedStatus {
     #[serde(default)]
     volume_backups: Vec<super::VolumeBackupStatus>,
     #[serde(default)]
+    drills: Vec<super::DrillStatus>,
+    #[serde(default)]
     backup: Option<ClusterBackupStatus>,
     #[serde(default)]
     pools: Vec<super::PoolSummary>,
@@ -150,6 +155,7 @@ impl From<ReceivedStatus> for TypedStatus {
             status,
             hold,
             volume_backups,
+            drills,
             backup,
             pools,
             services_sleeping,
@@ -160,7 +166,20 @@ impl From<ReceivedStatus> for TypedStatus {
             relays,
         } = received;
         let hold = hold.or_else(|| find_legacy_hold(&status));
-        Self { status, hold, volume_backups, backup, pools, services_sleeping, spare, site, sites, paths, relays }
+        Self {
+            status,
+            hold,
+            volume_backups,
+            drills,
+            backup,
+            pools,
+            services_sleeping,
+            spare,
+            site,
+            sites,
+            paths,
+            relays,
+        }
     }
 }
 

@@ -24,7 +24,7 @@ pub struct SnapshotRow {
     /// The time in RFC 3339.
     pub taken_at: String,
     /// `request` (it stays until it is deleted), `schedule` (the volume's `keep` deletes it) or `restore` (the data
-    /// that a restore replaced, which stays for 24 hours).
+    /// that a restore or a forced promotion replaced, which stays for 24 hours).
     pub origin: String,
     /// Its disk space on one machine. The snapshot of a block volume grows as the volume changes.
     pub bytes: u64,
@@ -63,11 +63,14 @@ pub struct RestoreBody {
     /// The machine for a volume that is new or whose machine is down, by name or id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<String>,
+    /// Adds the line `kept` to the response, if the restore keeps the data that it replaces.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reports_kept: bool,
 }
 
 impl RestoreBody {
     pub fn new(from: impl Into<String>) -> Self {
-        Self { from: from.into(), from_volume: None, from_namespace: None, machine: None }
+        Self { from: from.into(), from_volume: None, from_namespace: None, machine: None, reports_kept: false }
     }
 }
 
@@ -86,4 +89,6 @@ pub enum TransferLine {
     Restored { machine: String },
     /// The last line of a failure.
     Failed(ErrorBody),
+    /// The ID of the snapshot with the data that a restore replaces. Only a request with `reports_kept` gets it.
+    Kept(String),
 }

@@ -1,7 +1,7 @@
 //! Validates a volume's backup settings, and combines them with the default of its namespace.
 
 use super::backup_target::Target;
-use super::container::VALUE_BYTES_MAX;
+use super::drill::command_fault;
 use super::protection::{BackupPolicy, Retention};
 use super::schedule::Schedule;
 use super::volume::{Named, name_fault};
@@ -33,11 +33,7 @@ impl BackupPolicy {
         if let Some(message) = self.cron().fault() {
             return Some(("schedule", message));
         }
-        let is_long = self.dump.iter().map(|word| word.len() + 1).sum::<usize>() > VALUE_BYTES_MAX;
-        let is_unnamed = self.dump.first().is_some_and(String::is_empty);
-        (is_long || is_unnamed || self.dump.iter().any(|word| word.contains('\0'))).then(|| {
-            ("dump", format!("the command must name a program, and have at most {VALUE_BYTES_MAX} bytes and no NUL"))
-        })
+        command_fault(&self.dump).map(|message| ("dump", message))
     }
 
     /// Like [`BackupPolicy::fault`], for the default of a namespace.

@@ -35,6 +35,10 @@ pub struct CopyOrder {
     pub scrub_since: u64,
     /// The longest round trip to the lock group, in ms.
     pub round_trip_ms: u64,
+    /// With [`Intent::Delete`], the daemon sets the files aside as the snapshot with this number, instead of deleting
+    /// them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keeps_as: Option<u32>,
 }
 
 /// What a copy should do about the role of the primary.

@@ -1,6 +1,6 @@
 //! The ledger records of block volumes: each machine's copy, and the conversion of a volume from or to a plain one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,9 @@ pub struct CopyRecord {
     /// A user's request to make this copy the primary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub promotion: Option<Promotion>,
+    /// While a forced promotion is under way, what it adds to [`Layout::superseded`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub supersedes: BTreeMap<PeerId, u32>,
     /// On the primary, the machine to which it is switching over. It starts no task meanwhile.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub switches_to: Option<PeerId>,
@@ -66,6 +69,10 @@ pub struct Layout {
     pub sync_always: bool,
     /// The machines that should have a copy.
     pub members: BTreeSet<PeerId>,
+    /// The machines whose copies have writes that a forced promotion has discarded. They are no members, and each sets
+    /// its copy aside as the snapshot with this number.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub superseded: BTreeMap<PeerId, u32>,
     /// The source of a move. Its copy is the first to be dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leaving: Option<PeerId>,
@@ -93,7 +100,8 @@ impl CopyRecord {
     /// Whether a record from another peer is within all limits.
     pub fn is_valid(&self) -> bool {
         let Layout { wanted, granted, size, members, .. } = &self.layout;
-        *wanted.max(granted) <= COPIES_MAX && *size <= SIZE_BYTES_MAX && members.len() <= 2 * MEMBERS_MAX
+        let machines = members.len().max(self.supersedes.len());
+        *wanted.max(granted) <= COPIES_MAX && *size <= SIZE_BYTES_MAX && machines <= 2 * MEMBERS_MAX
     }
 }
 

@@ -51,6 +51,7 @@ pub mod disk_use;
 pub mod disruption;
 #[doc(hidden)]
 pub mod docker_socket;
+pub mod drill;
 pub mod event_log;
 pub mod filesystem;
 pub mod floating;

@@ -140,13 +140,16 @@ impl Container {
         // An eviction would run the command twice, so the user must ask for spare capacity.
         options.tier = Tier::Ordinary;
         options.restart_together = false;
+        options.drill = None;
         self.set_options(options);
     }
 
-    /// Validates the mounts. Only a one-off task may refer to the objects of an app, and only to those of one.
+    /// Validates the mounts. Only a one-off task may refer to the objects of an app, and only to those of one. The
+    /// copy of a drill may use the shipped content of its original.
     pub(super) fn mounts_fault(&self) -> Option<(String, String)> {
         let (base, mut mounts) = (self.base_service(), Cow::Borrowed(&self.mounts));
-        if mounts.shipped.iter().any(|one| one.app.is_some() && one.app.as_ref() != base.map(|base| &base.app)) {
+        let original = base.map(|base| &base.app).or(self.options().drill.as_ref().map(|mark| &mark.app));
+        if mounts.shipped.iter().any(|one| one.app.is_some() && one.app.as_ref() != original) {
             return Some(("volumes".into(), "shipped content cannot come from another app".into()));
         }
         if let Some(BaseService { app, service }) = base {

@@ -15,6 +15,7 @@ use super::auto_resources::AutoResources;
 use super::backup_task::BackupTask;
 use super::container::{Container, path_fault};
 use super::copies::COPIES_MAX;
+use super::drill::{DrillMark, DrillPolicy};
 use super::one_off::BaseService;
 use super::protection::{BackupPolicy, SnapshotPolicy};
 use super::provider_task::ProviderTask;
@@ -58,6 +59,9 @@ pub struct ServiceOptions {
     /// A change applies to the tasks that start afterwards.
     #[serde(skip_serializing_if = "is_default")]
     pub logging: Logging,
+    /// The service's part in the drills of its app.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drill: Option<DrillPolicy>,
 }
 
 /// Limits the output that a machine keeps of each task.
@@ -166,6 +170,10 @@ pub struct TaskOptions {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(skip)]
     pub namespace_incarnation: u32,
+    /// Marks the copy of an app that a drill runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub drill: Option<DrillMark>,
     /// Lets tests give the options another value than the default.
     #[cfg(test)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -4,7 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::copies::BlockSnapshot;
 use super::disk_use::USE_BYTES_MAX;
+use super::setting::Topic;
 use super::volume::STAMP_MS_MAX;
+use crate::base::ids::VolumeId;
 use crate::base::order::OrderBy;
 
 /// The maximum number of a volume's snapshots from its schedule, and that of those from requests. A block volume
@@ -92,12 +94,34 @@ impl Snapshot {
         Self::from_label(&block.label, block.bytes)
     }
 
-    fn is_valid(&self) -> bool {
+    /// Whether a snapshot from another peer is within the bounds.
+    #[doc(hidden)]
+    pub fn is_valid(&self) -> bool {
         let is_hex = |digits: &str| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
         self.id.strip_prefix(ID_PREFIX).is_some_and(is_hex)
             && self.taken_at <= STAMP_MS_MAX
             && self.bytes <= USE_BYTES_MAX
     }
+}
+
+/// A machine's report of a copy that it has set aside, because a forced promotion discarded its newer writes. Users see
+/// it as a snapshot. The report has the scope of the cluster, and the snapshot's ID as its name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SupersededCopy {
+    pub volume: VolumeId,
+    pub snapshot: Snapshot,
+}
+
+impl SupersededCopy {
+    pub fn new(volume: VolumeId, snapshot: Snapshot) -> Self {
+        Self { volume, snapshot }
+    }
+}
+
+impl Topic for SupersededCopy {
+    const NAME: &'static str = "superseded copy";
+    const MAX: usize = 4_096;
 }
 
 /// Why the last scheduled snapshot of a volume failed.

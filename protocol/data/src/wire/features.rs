@@ -1,6 +1,6 @@
 //! Decides which protocol version an app needs. A feature that older peers would misread needs one row in `FEATURES`.
 
-use super::{PROTOCOL_POOL, PROTOCOL_SAFETY};
+use super::{PROTOCOL_POOL, PROTOCOL_SAFETY, PROTOCOL_TRUST};
 use crate::model::app::is_dns_label;
 use crate::model::attachment::{Membership, NetworkOptions};
 use crate::model::health::{HealthTest, OnUnhealthy};
@@ -70,6 +70,8 @@ const FEATURES: &[Row] = {
         (PROTOCOL_POOL, Flag("x-rialto.routing: any", |one| one.options().routing == Routing::Any), None),
         (PROTOCOL_POOL, Flag(route::FEATURE, |one| !one.options().routes.is_empty()), None),
         (PROTOCOL_POOL, Flag("logging", |one| one.options().logging != Logging::default()), Some(USUAL_LOGS)),
+        (PROTOCOL_TRUST, Flag("x-rialto.drill", |one| one.options().drill.is_some()), None),
+        (PROTOCOL_TRUST, Flag("a drill", |one| one.container.options().drill.is_some()), None),
     ]
 };
 

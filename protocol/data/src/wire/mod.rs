@@ -34,7 +34,7 @@ use crate::ledger::record::{Frame, Stored};
 use crate::ledger::sync::OwnerDigest;
 
 /// The protocol version. A machine publishes it in its record, and sends it in `hello` when it joins.
-pub const PROTOCOL: u32 = 4;
+pub const PROTOCOL: u32 = 5;
 /// The oldest protocol version that this one can interoperate with.
 pub const PROTOCOL_MIN: u32 = 1;
 /// The first protocol version that understands purge markers.
@@ -43,6 +43,8 @@ pub const PROTOCOL_FORGETS: u32 = 2;
 pub const PROTOCOL_SAFETY: u32 = 3;
 /// The first protocol version after release 5dfb702c. `docs/clusters/upgrades.md` lists the features that need it.
 pub const PROTOCOL_POOL: u32 = 4;
+/// The first protocol version after release 293ea295. `docs/clusters/upgrades.md` lists the features that need it.
+pub const PROTOCOL_TRUST: u32 = 5;
 /// The idle timeout of a stream that is not a persistent link, in ms.
 ///
 /// An auction and its awards finish within this time. The next auction usually involves other machines, so a longer

@@ -1,8 +1,11 @@
 //! The primary's choice of a volume's settings: its number of copies and its size, within the quota and the disks.
 
+use std::collections::BTreeMap;
+
 use super::Review;
 use super::members::Timers;
 use super::own::Subject;
+use crate::base::ids::PeerId;
 use crate::brain::env::Env;
 use crate::brain::rules::{self, CopyGroup};
 use crate::model::copies::{COPIES_MAX, CopyReport};
@@ -17,13 +20,15 @@ pub(super) const GROW_PERCENT: u64 = 80;
 /// The most by which a copy rounds its size up, in bytes.
 const ROUNDING_BYTES: u64 = 4 << 20;
 
-/// The layout that a volume should have. `report` is that of this machine's copy, which is the primary.
+/// The layout that a volume should have. `report` is that of this machine's copy, which is the primary. If a
+/// forced promotion has just made it that, `superseded` has the copies with the discarded writes.
 pub(super) fn arrange(
     env: &mut Env,
     review: &mut Review,
     subject: &Subject<'_>,
     report: &CopyReport,
     timers: &mut Timers,
+    superseded: BTreeMap<PeerId, u32>,
 ) -> Layout {
     let (me, block) = (env.cx.me(), subject.block);
     let before = block.layout();
@@ -37,6 +42,11 @@ pub(super) fn arrange(
             layout.size = report.size.min(*BLOCK_SIZES.end());
         }
     }
+    layout.superseded.extend(superseded.into_iter().filter(|(peer, _)| !block.is_in_sync(peer)));
+    layout.superseded.retain(|peer, _| {
+        *peer != me && block.record(peer).is_some() && !env.state.index().departed.contains_key(peer)
+    });
+    layout.members.retain(|peer| !layout.superseded.contains_key(peer));
     let in_sync = block.register().map_or(0, |register| register.in_sync.len().min(COPIES_MAX.into()) as u8);
     layout.reached = layout.reached.max(in_sync).min(layout.granted.max(1));
     // An earlier volume of this review may have taken some of the quota.

@@ -20,6 +20,7 @@
 //!   to the bare mount point.
 //! - A brain deletes a surplus copy only after the register has dropped it. A copy's files are created only while it
 //!   has no mark in `copy-marks/`.
+//! - A copy with writes that a forced promotion has discarded gets no resync. Its machine sets it aside.
 
 mod conversion;
 mod failover;

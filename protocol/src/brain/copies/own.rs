@@ -15,11 +15,11 @@ use crate::effect::Output;
 use crate::ledger::index::copies::BlockVolume;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::model::Volume;
-use crate::model::copies::{CopyOrder, Intent, Member, Role};
+use crate::model::copies::{CopyOrder, Fault, Intent, Member, Role};
 use crate::model::copy_records::CopyRecord;
 use crate::model::namespace::unqualify;
 use crate::model::place::PairMode;
-use crate::wire::StopReason;
+use crate::wire::{PROTOCOL_TRUST, StopReason};
 
 /// How long a user's promotion stays on record, in ms.
 const PROMOTION_MS: u64 = 120_000;
@@ -169,13 +169,17 @@ impl OwnCopy {
             subject.log(env, &format!("was not promoted on {} in time{why}", env.state.machine_name(&me)));
             record.promotion = None;
         }
+        let superseded = std::mem::take(&mut record.supersedes);
         if block.primary() != me {
             (self.members, self.switchover, record.switches_to) = Default::default();
+            if record.promotion.is_some_and(|asked| asked.accept_data_loss) {
+                record.supersedes = superseded_by_promotion(env, &subject.volume.id, block);
+            }
             return self.failover.decide(env, review, subject, record);
         }
         self.failover = Default::default();
         let report = self.report.as_ref().unwrap_or(&record.report);
-        record.layout = super::layout::arrange(env, review, subject, report, &mut self.members);
+        record.layout = super::layout::arrange(env, review, subject, report, &mut self.members, superseded);
         match record.promotion {
             _ if !block.is_formatted() => Intent::Create,
             Some(asked) => {
@@ -204,7 +208,8 @@ impl OwnCopy {
         let is_alone = block.copies().all(|(peer, _)| peer == env.cx.me());
         if record.report.role != Role::Deleted {
             let intent = Intent::Delete { is_last: block.is_removed() || is_alone && block.primary() == env.cx.me() };
-            self.set_order(build!(CopyOrder { intent, size: record.layout.size, ..CopyOrder::default() }));
+            let keeps_as = block.layout().superseded.get(&env.cx.me()).copied().filter(|_| !block.is_removed());
+            self.set_order(build!(CopyOrder { intent, size: record.layout.size, keeps_as, ..CopyOrder::default() }));
             return Some(());
         }
         self.order = None;
@@ -251,6 +256,21 @@ fn follow_volume(env: &mut Env, id: &VolumeId) -> Option<Volume> {
     Some(volume)
 }
 
+/// The copies whose newer writes a forced promotion of this machine's copy discards, each with the number of the snapshot
+/// that keeps them. An older member would drop those numbers from the layout, so beside one the copies catch up in place.
+fn superseded_by_promotion(env: &Env, id: &VolumeId, block: &BlockVolume) -> BTreeMap<PeerId, u32> {
+    if block.is_in_sync(&env.cx.me()) || env.check_protocol(PROTOCOL_TRUST, "a forced promotion").is_err() {
+        return BTreeMap::new();
+    }
+    let has_data = |record: &CopyRecord| record.report.is_formatted && record.report.fault != Some(Fault::Missing);
+    let number = |peer: &PeerId| {
+        let hash = blake3::Hasher::new().update(&id.0).update(&peer.0).update(&block.epoch().to_le_bytes()).finalize();
+        u32::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
+    };
+    let newer = block.copies().filter(|(peer, record)| block.is_in_sync(peer) && has_data(record));
+    newer.map(|(peer, _)| (peer, number(&peer))).collect()
+}
+
 /// Whether the current primary has dropped this machine's copy, and the register no longer counts on it.
 fn is_surplus(env: &Env, block: &BlockVolume) -> bool {
     let (me, layout) = (env.cx.me(), block.layout());
@@ -269,7 +289,10 @@ fn stop_stale_users(env: &mut Env, agent: &mut Agent, id: &VolumeId) {
 fn order_for(env: &Env, id: &VolumeId, block: &BlockVolume, volume: Option<&Volume>, intent: Intent) -> CopyOrder {
     let (me, index, layout, wall) = (env.cx.me(), env.state.index(), block.layout(), env.cx.now().wall);
     // Only the primary removes a copy from the register, by leaving it out.
-    let is_wanted = |peer: &PeerId| layout.members.contains(peer) || block.primary() != me && block.is_in_sync(peer);
+    let is_member = |peer: &PeerId| layout.members.contains(peer) || block.primary() != me && block.is_in_sync(peer);
+    // This copy may become the primary before the layout changes, and must not overwrite the newer data meanwhile.
+    let is_superseded = |peer: &PeerId| block.record(&me).is_some_and(|own| own.supersedes.contains_key(peer));
+    let is_wanted = |peer: &PeerId| is_member(peer) && !is_superseded(peer);
     let others =
         block.copies().filter(|(peer, _)| *peer != me && is_wanted(peer) && !index.departed.contains_key(peer));
     // Rounding keeps small changes from causing new orders.
@@ -299,5 +322,6 @@ fn order_for(env: &Env, id: &VolumeId, block: &BlockVolume, volume: Option<&Volu
         intent,
         scrub_since: requested.chain(monthly).max().unwrap_or(0),
         round_trip_ms: rounded(env.slowest_round_trip_ms()),
+        keeps_as: None,
     })
 }

@@ -21,6 +21,7 @@ use crate::ledger::{ChangeValue, Document};
 use crate::model::disk_use::DiskUse;
 use crate::model::event_log::{EVENTS_MAX, LogName};
 use crate::model::secret::{Seal, Secret};
+use crate::wire::PROTOCOL_TRUST;
 
 /// The settling period: how long a new steward waits if another may have placed the app, in ms. It is longer than a
 /// reservation lasts.
@@ -102,7 +103,8 @@ impl State {
             }
             Kind::FLOOR => {
                 self.floor = self.floor.take().max(typed(cx, owner, bytes));
-                None
+                // The worker of drills sleeps until the floor allows them.
+                self.floor.as_ref().filter(|floor| floor.protocol >= PROTOCOL_TRUST).map(|_| Applied::Setting)
             }
             Kind::CONFINEMENT => {
                 self.confined.announced_at = self.confined.announced_at.max(typed(cx, owner, bytes));

@@ -51,6 +51,12 @@ fn workload(all: &mut Settings, service: &ServiceSpec) {
     all.unless_default("x-rialto.parallelism", &service.batch.parallelism);
     all.optional("x-rialto.deadline", service.batch.deadline_ms.map(duration));
     all.unless_default("x-rialto.singleton", &service.singleton);
+    if let Some(drill) = &service.options().drill {
+        all.optional("x-rialto.drill.schedule", (!drill.schedule.is_empty()).then(|| quoted(&drill.schedule)));
+        all.optional("x-rialto.drill.command", (!drill.command.is_empty()).then(|| command(&drill.command)));
+        all.optional("x-rialto.drill.load", (!drill.load.is_empty()).then(|| command(&drill.load)));
+        all.optional("x-rialto.drill.timeout", drill.timeout_ms.map(duration));
+    }
     all.unless_default("x-rialto.on_unhealthy", &service.on_unhealthy);
     if let Some(policy) = &service.autoscale {
         all.set("x-rialto.autoscale.min", policy.min);

@@ -1,0 +1,182 @@
+//! Queries about drills: when an app's next one is due, how the last ones ended, and which copies they have left.
+
+use std::collections::BTreeSet;
+
+use super::{Reach, Trouble, View};
+use crate::api::DrillStatus;
+use crate::base::ids::{AppId, PeerId};
+use crate::base::time::rfc3339;
+use crate::model::AppSpec;
+use crate::model::drill::DrillReport;
+use crate::model::namespace::cli_for;
+use crate::steward::cron::{LATE_MS, next_run};
+use crate::wire::PROTOCOL_TRUST;
+
+/// The most warnings about drills in a status.
+const WARNINGS_MAX: usize = 20;
+
+/// What this peer must do about drills. Each app is given by its namespace and its name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DrillDuties {
+    /// The apps whose scheduled drills this peer runs, each with the time until the next one, in ms.
+    pub scheduled: Vec<(String, String, u64)>,
+    /// The copies that this peer must remove, unless it still runs their drills.
+    pub copies: Vec<(String, String)>,
+    /// The apps for which this peer has reported a drill without an end.
+    pub unfinished: Vec<(String, String)>,
+    /// The apps that are gone, and for which this peer still has a report.
+    pub stale: Vec<(String, String)>,
+}
+
+/// The reports of all machines about one app. Times are in ms since the Unix epoch.
+#[derive(Default)]
+struct History {
+    passed: Option<(u64, u64)>,
+    failed: Option<(u64, String)>,
+    running_on: Option<PeerId>,
+}
+
+impl View<'_> {
+    /// The first drill or schedule raises the floor, so most clusters without one need no search.
+    fn may_have_drills(&self) -> bool {
+        self.brain.state().floor().is_some_and(|floor| floor.protocol >= PROTOCOL_TRUST)
+    }
+
+    fn drill_history(&self, app: &AppId) -> History {
+        let mut history = History::default();
+        // A time from a clock that was ahead must not hide a later result.
+        let is_past = |at: u64| at <= self.cluster_time().saturating_add(LATE_MS);
+        for report in self.reports_of::<DrillReport>(&app.namespace, &app.name) {
+            let DrillReport { generation, running_since, passed, failed, .. } = report.value;
+            if generation != app.generation {
+                continue;
+            }
+            history.passed = history.passed.max(passed.filter(|(at, _)| is_past(*at)));
+            history.failed = history.failed.max(failed.filter(|(at, _)| is_past(*at)));
+            if running_since.is_some() && self.is_up_now(&report.peer) {
+                history.running_on = Some(report.peer);
+            }
+        }
+        history
+    }
+
+    /// The start of the next scheduled drill. The first one starts as soon as all volumes with backups have one.
+    fn next_drill(&self, app: &AppId, spec: &AppSpec, history: &History) -> Option<u64> {
+        let now = self.cluster_time();
+        spec.drill_schedules().next()?;
+        let passed_at = history.passed.map(|(at, _)| at);
+        let failed_at = history.failed.as_ref().map(|(at, _)| *at);
+        match passed_at.max(failed_at) {
+            Some(last) => spec.drill_schedules().filter_map(|cron| next_run(cron, last, now)).min(),
+            None => self.in_namespace(&app.namespace).has_backups_of(&app.name).then_some(now),
+        }
+    }
+
+    /// The drills of the apps within `reach` that have a schedule or a result, by namespace and name.
+    pub(super) fn drill_statuses(&self, reach: Reach) -> Vec<DrillStatus> {
+        if !self.may_have_drills() {
+            return Vec::new();
+        }
+        let reports = self.reports::<DrillReport>();
+        let reported: BTreeSet<(&str, &str)> = reports.iter().map(|one| (&*one.scope, &*one.name)).collect();
+        let drilled = self.apps_within(reach).filter(|(app, document)| {
+            reported.contains(&(&*app.namespace, &*app.name)) || document.spec.drill_schedules().next().is_some()
+        });
+        drilled.filter_map(|(app, document)| self.status_of_drills(app, &document.spec)).collect()
+    }
+
+    /// The drills of an app of the view's namespace. `None` if it has neither a schedule nor a result.
+    pub fn drill_status(&self, name: &str) -> Option<DrillStatus> {
+        let app = self.brain.state().app_named(self.namespace, name)?;
+        self.status_of_drills(app, &self.brain.documents().get(app)?.spec)
+    }
+
+    fn status_of_drills(&self, app: &AppId, spec: &AppSpec) -> Option<DrillStatus> {
+        let history = self.drill_history(app);
+        let next_at = self.next_drill(app, spec, &history);
+        let History { passed, failed, running_on } = history;
+        if spec.drill_schedules().next().is_none() && passed.is_none() && failed.is_none() && running_on.is_none() {
+            return None;
+        }
+        let failed = failed.filter(|(failed_at, _)| passed.is_none_or(|(passed_at, _)| *failed_at > passed_at));
+        Some(build!(DrillStatus {
+            namespace: app.namespace.clone(),
+            app: app.name.clone(),
+            restored_at: passed.map(|(at, _)| rfc3339(at)),
+            age_ms: passed.map(|(at, _)| self.cluster_time().saturating_sub(at)),
+            took_ms: passed.map(|(_, took_ms)| took_ms),
+            failed_at: failed.as_ref().map(|(at, _)| rfc3339(*at)),
+            error: failed.map(|(_, error)| error),
+            running_on: running_on.map(|peer| self.name_of(&peer)),
+            next_at: next_at.map(rfc3339),
+        }))
+    }
+
+    fn drill_warning(&self, drill: &DrillStatus) -> Option<String> {
+        let app = self.titled(&drill.namespace, drill.app.clone());
+        let error = drill.error.as_ref()?;
+        let cli = cli_for(&drill.namespace);
+        Some(format!("the last drill of {app} failed: {error}; `{cli} app drill {}` repeats it", drill.app))
+    }
+
+    /// Describes the drills that failed.
+    pub(super) fn drill_warnings(&self, drills: &[DrillStatus]) -> Vec<String> {
+        drills.iter().filter_map(|drill| self.drill_warning(drill)).take(WARNINGS_MAX).collect()
+    }
+
+    /// A failed drill counts as a failed backup. Its subject ends with a slash, unlike the name of any volume.
+    pub(super) fn drill_troubles(&self) -> Vec<Trouble> {
+        let trouble = |drill: &DrillStatus| {
+            let text = self.in_namespace(&drill.namespace).drill_warning(drill)?;
+            Some(Trouble::new(Trouble::BACKUP_FAILED, Some(&drill.namespace), format!("{}/", drill.app), text))
+        };
+        self.drill_statuses(Reach::Cluster).iter().filter_map(trouble).collect()
+    }
+
+    /// This peer's duties in all namespaces. `None` if the cluster has never had a drill or a schedule.
+    pub fn drill_duties(&self) -> Option<DrillDuties> {
+        self.may_have_drills().then_some(())?;
+        let me = self.brain.me();
+        let mut duties = DrillDuties::default();
+        let is_worker = |app: &AppId| self.is_worker_for(&format!("drill/{}/{}", app.namespace, app.name));
+        for (app, document) in self.apps_within(Reach::Cluster) {
+            if let Some(mark) = document.spec.drill_mark() {
+                if mark.peer == me || !self.is_up_now(&mark.peer) && is_worker(app) {
+                    duties.copies.push((app.namespace.clone(), app.name.clone()));
+                }
+            } else if document.spec.drill_schedules().next().is_some() && is_worker(app) {
+                let history = self.drill_history(app);
+                let next = self.next_drill(app, &document.spec, &history).filter(|_| history.running_on.is_none());
+                let due_in_ms = next.map(|at| at.saturating_sub(self.cluster_time()));
+                duties.scheduled.extend(due_in_ms.map(|ms| (app.namespace.clone(), app.name.clone(), ms)));
+            }
+        }
+        for report in self.reports::<DrillReport>().into_iter().filter(|report| report.peer == me) {
+            let app = self.brain.state().app_named(&report.scope, &report.name);
+            if app.is_none_or(|app| app.generation != report.value.generation) {
+                duties.stale.push((report.scope, report.name));
+            } else if report.value.running_since.is_some() {
+                duties.unfinished.push((report.scope, report.name));
+            }
+        }
+        Some(duties)
+    }
+
+    /// This peer's report about an app of the view's namespace, or a new one. `None` if there is no such app.
+    pub fn own_drill_report(&self, name: &str) -> Option<DrillReport> {
+        let generation = self.brain.state().app_named(self.namespace, name)?.generation;
+        let mut reports = self.reports_of::<DrillReport>(self.namespace, name).into_iter();
+        let own = reports.find(|report| report.peer == self.brain.me() && report.value.generation == generation);
+        let mut report = own.map(|report| report.value).unwrap_or_default();
+        report.generation = generation;
+        Some(report)
+    }
+
+    /// Whether a task of this machine with this address belongs to the copy of a drill.
+    pub fn is_drill_address(&self, address: std::net::Ipv4Addr) -> bool {
+        let mut specs = self.brain.bidder().live().filter_map(|mine| mine.spec.as_deref());
+        self.may_have_drills()
+            && specs.any(|spec| spec.address == Some(address) && spec.container.options().drill.is_some())
+    }
+}
