@@ -1,6 +1,8 @@
 //! What the API does for the workers.
 
 use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -16,6 +18,7 @@ use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::system_task::SystemKind;
 use rialto_protocol::view::{ClaimAt, RecoveryTurn};
 
+use crate::app_backups::drill;
 use crate::cluster::scheduled_backups::contents;
 use crate::machine_pools::runnable;
 use crate::sources::deploy;
@@ -101,7 +104,22 @@ impl Host for Api {
         Box::pin(async move {
             let api = Shared::of_daemon(self, unqualify(&turn.volume).0, "the recovery of the cluster");
             let note = |note: String| tracing::info!(volume = turn.volume, "{note}");
-            restore_from(&api, &turn.plan, source, progress, note).await
+            restore_from(&api, &turn.plan, source, progress, note).await.map(drop)
         })
+    }
+
+    fn read_directory(&self, root: &Path) -> io::Result<Box<dyn Duplex>> {
+        self.containers.copy_snapshot(root)
+    }
+
+    fn run_scheduled_drill<'a>(self: Arc<Self>, namespace: &'a str, app: &'a str) -> Answer<'a, ()> {
+        Box::pin(async move {
+            let api = Shared::of_daemon(self, namespace, drill::AUTHOR).with_own_images()?;
+            drill::run_scheduled(&api, app).await
+        })
+    }
+
+    fn remove_drill_copy<'a>(self: Arc<Self>, namespace: &'a str, copy: &'a str) -> Answer<'a, ()> {
+        Box::pin(async move { drill::remove_copy(&Shared::of_daemon(self, namespace, drill::AUTHOR), copy).await })
     }
 }

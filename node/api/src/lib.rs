@@ -27,6 +27,7 @@
 //! | `shared` | The handlers' access to the brain, confined to the caller's namespace |
 //! | `pools` | The capacity that namespaces share |
 //! | `apps` | Deploys, rollouts, one-off runs, app events and explanations |
+//! | `app_backups` | Backups, restores and drills of whole apps |
 //! | `confined_runs` | Lookups of the single runs that only other peers hold |
 //! | `compose` | Plans and deploys of uploaded Compose files |
 //! | `sources` | Apps that follow a Git repository |
@@ -56,6 +57,7 @@
 //! | `docker` | The read-only part of the Docker Engine API |
 //! | `volumes`, `volume_moves`, `volume_removal`, `secrets` | Volumes, their moves and removal, and secrets |
 
+mod app_backups;
 mod apps;
 mod audit;
 pub mod backup;
@@ -384,6 +386,7 @@ pub fn router_with(setup: Setup) -> Router {
             system_tasks: Default::default(),
             backups: Default::default(),
             followers: Default::default(),
+            drills: Default::default(),
         }),
         state,
         certificates,

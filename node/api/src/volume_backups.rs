@@ -1,5 +1,6 @@
 //! The routes of the backups of volumes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::Json;
@@ -8,15 +9,17 @@ use axum::http::Method;
 use axum::response::Response;
 use rialto_node_base::background;
 use rialto_node_workers::Scoped;
-use rialto_node_workers::volume_backups::{job, read};
+use rialto_node_workers::volume_backups::job;
+use rialto_node_workers::volume_backups::read::{self, Purpose};
 use rialto_protocol::api::{Envelope, ErrorCode, VolumeBackupLine, VolumeBackups};
 use rialto_protocol::model::namespace::unqualify;
+use rialto_recovery::api::{JointBackupBody, VOLUMES_MAX};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::Shared;
 use crate::http::error::Problem;
-use crate::http::extract::{NoOptions, Options, Segment, Segments};
+use crate::http::extract::{self, NoOptions, Options, Segment, Segments};
 use crate::http::forward::Duplex;
 use crate::http::ndjson::{Lines, stream_of};
 use crate::http::principal::Identity;
@@ -63,6 +66,36 @@ pub async fn start(
     Ok(stream_of(body))
 }
 
+/// `POST /v1/volume-backups`: backs up several volumes of this machine from one moment.
+pub async fn start_together(
+    api: Shared,
+    _: Options<NoOptions>,
+    extract::Json(body): extract::Json<JointBackupBody>,
+) -> Result<Response, Problem> {
+    if !(1..=VOLUMES_MAX).contains(&body.volumes.len()) {
+        return Err(Problem::invalid(format!("name 1 to {VOLUMES_MAX} volumes")).at("volumes"));
+    }
+    let scoped = Scoped::new(&api.context, api.namespace());
+    let mut stored = BTreeSet::new();
+    for name in &body.volumes {
+        stored.insert(job::find(&scoped, &find(&api, name, None).await?.volume.name).await?.volume.name);
+    }
+    let permit = api.follower()?;
+    let (lines, body) = Lines::open();
+    let (progress, reported) = watch::channel(job::step("waiting for other backups", 0, 0));
+    let relaying = background::spawn(relay(reported, lines.clone()));
+    background::spawn(async move {
+        let _permit = permit;
+        let saved = job::run_together(&scoped, &stored, &progress).await;
+        drop(progress);
+        let _ = relaying.await;
+        for line in saved.unwrap_or_else(|problem| vec![VolumeBackupLine::Failed(problem.into_body())]) {
+            lines.send(&line).await;
+        }
+    });
+    Ok(stream_of(body))
+}
+
 /// Sends the latest line whenever there is a new one. A slow client skips lines, and never slows the backup.
 async fn relay(mut reported: watch::Receiver<VolumeBackupLine>, lines: Lines) {
     loop {
@@ -85,7 +118,12 @@ pub async fn list(
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<VolumeBackups>>, Problem> {
     let _permit = api.follower()?;
-    api.answer_with(read::list(open(&api, &name).await?).await?).await
+    api.answer_with(listing(&api, &name).await?).await
+}
+
+/// Like [`read::list`], on the caller's behalf.
+pub async fn listing(api: &Shared, name: &str) -> Result<VolumeBackups, Problem> {
+    read::list(open(api, name, Purpose::Stream).await?).await
 }
 
 /// `GET /v1/volumes/{name}/dumps/{id}`.
@@ -97,17 +135,22 @@ pub async fn download_dump(
 ) -> Result<Response, Problem> {
     require_upgrade(&request)?;
     let permit = api.follower()?;
-    let session = read::open_dump(open(&api, &name).await?, &id).await?;
+    let session = open_dump(&api, &name, &id).await?;
     Ok(bridge(&api, identity, permit, request, session))
 }
 
 /// Like [`read::open_backup`], on the caller's behalf.
 pub async fn open_backup(api: &Shared, name: &str, id: &str) -> Result<Box<dyn Duplex>, Problem> {
-    read::open_backup(open(api, name).await?, id).await
+    read::open_backup(open(api, name, Purpose::Restore).await?, id).await
+}
+
+/// Like [`read::open_dump`], on the caller's behalf.
+pub async fn open_dump(api: &Shared, name: &str, id: &str) -> Result<Box<dyn Duplex>, Problem> {
+    read::open_dump(open(api, name, Purpose::Stream).await?, id).await
 }
 
 /// Opens a volume's repository, if the caller may read the volume.
-async fn open(api: &Shared, name: &str) -> Result<read::Opened, Problem> {
+async fn open(api: &Shared, name: &str, purpose: Purpose) -> Result<read::Opened, Problem> {
     let admit = |role| require_role(api, &format!("a service that mounts volume {name}"), role);
-    read::Opened::new(&Scoped::new(&api.context, api.namespace()), name, admit).await
+    read::Opened::new(&Scoped::new(&api.context, api.namespace()), name, purpose, admit).await
 }

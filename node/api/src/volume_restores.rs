@@ -68,7 +68,7 @@ pub async fn restore(
     let remote: Box<dyn Duplex> = if plan.peer == api.me {
         let (outer, inner) = duplex(FRAME_BYTES_MAX);
         let volume = destination(&api, &plan).await?;
-        background::spawn(serve(api.clone(), plan, volume, inner));
+        background::spawn(serve(api.clone(), plan, volume, inner, true));
         Box::new(outer)
     } else {
         reject_if_forwarded(&api, identity, &name)?;
@@ -125,6 +125,10 @@ async fn destination(api: &Shared, plan: &RestorePlan) -> Result<Volume, Problem
 struct Client {
     input: ReadHalf<DuplexStream>,
     output: WriteHalf<DuplexStream>,
+    /// The ID of the snapshot that keeps the replaced data.
+    kept: Option<String>,
+    /// Whether a user sends the archive. Such a client reads notes only before it begins.
+    is_user: bool,
 }
 
 impl Client {
@@ -138,9 +142,10 @@ impl Client {
     }
 }
 
-async fn serve(api: Shared, plan: RestorePlan, volume: Volume, stream: DuplexStream) {
+/// Serves a restore. Returns the ID of the snapshot that keeps the replaced data.
+async fn serve(api: Shared, plan: RestorePlan, volume: Volume, stream: DuplexStream, is_user: bool) -> Option<String> {
     let (input, output) = split(stream);
-    let mut client = Client { input, output };
+    let mut client = Client { input, output, kept: None, is_user };
     let restored = match plan.existing {
         Some(_) => replace(&api, &plan, &volume, &mut client).await,
         None => create(&api, &plan, &volume, &mut client).await,
@@ -159,13 +164,17 @@ async fn serve(api: Shared, plan: RestorePlan, volume: Volume, stream: DuplexStr
     };
     // A failure only means that the client has disconnected.
     let _ = timeout(LINGER, end).await;
+    client.kept
 }
 
 /// Replaces the contents of an existing volume.
 async fn replace(api: &Shared, plan: &RestorePlan, volume: &Volume, client: &mut Client) -> Result<(), Problem> {
     wait_until_unused(api, volume.id, client).await?;
     let session = open_copy(api, &volume.id.hex()).await?;
-    let undo = prepare_undo(api, plan, volume, client).await?;
+    let undo = prepare_undo(api, volume, client).await?;
+    if let Some(undo) = undo.as_ref().filter(|_| client.is_user) {
+        client.note(undo_advice(api, plan, &undo.snapshot.id)).await?;
+    }
     let extracted = extract(session, plan, client).await;
     if let Some(undo) = undo {
         // A broken session or disk leaves it open whether the data was replaced.
@@ -178,28 +187,29 @@ async fn replace(api: &Shared, plan: &RestorePlan, volume: &Volume, client: &mut
     record(api, plan, volume.id).await
 }
 
-/// Arranges for the present data to stay, and tells the client how to get it back, or that it will be lost.
-async fn prepare_undo(
-    api: &Shared,
-    plan: &RestorePlan,
-    volume: &Volume,
-    client: &mut Client,
-) -> Result<Option<Undo>, Problem> {
+/// Says how to get the data back that a restore has replaced.
+fn undo_advice(api: &Shared, plan: &RestorePlan, snapshot: &str) -> String {
+    format!(
+        "the data that this restore replaces stays for {REPLACED_HOURS} hours; `{} volume restore {} --from {snapshot}` \
+         brings it back",
+        cli_for(api.namespace()),
+        plan.name,
+    )
+}
+
+/// Arranges for the present data to stay, or warns the client that it will be lost.
+async fn prepare_undo(api: &Shared, volume: &Volume, client: &mut Client) -> Result<Option<Undo>, Problem> {
     let Some(snapshots) = &api.snapshots else { return Ok(None) };
     let room = api.read(|view| view.disk_room()).await?;
     let prepared = snapshots.prepare_undo(volume, room).await;
-    let note = match &prepared {
-        Ok(None) => return Ok(None),
-        Ok(Some(undo)) => format!(
-            "the data that this restore replaces stays for {REPLACED_HOURS} hours; `{} volume restore {} --from {}` \
-             brings it back",
-            cli_for(api.namespace()),
-            plan.name,
-            undo.snapshot.id
-        ),
-        Err(error) => format!("warning: this restore cannot be undone, because the present data cannot stay: {error}"),
-    };
-    client.note(note).await?;
+    match &prepared {
+        Ok(undo) => client.kept = undo.as_ref().map(|undo| undo.snapshot.id.clone()),
+        Err(error) => {
+            client
+                .note(format!("warning: this restore cannot be undone, because the present data cannot stay: {error}"))
+                .await?;
+        }
+    }
     Ok(prepared.unwrap_or_default())
 }
 

@@ -1,5 +1,7 @@
 //! Snapshot endpoints. Any peer lists snapshots; the volume's machine takes, reads and deletes them.
 
+mod superseded;
+
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -88,7 +90,13 @@ pub async fn delete(
     }
     let (snapshots, volume, action) = (snapshots(&api)?.clone(), at.volume.id, format!("delete snapshot {id}"));
     // The deletion goes on if it takes longer, or if the client leaves.
-    let deleting = background::spawn(async move { snapshots.delete(volume, &id).await });
+    let is_copy = found.is_superseded_copy;
+    let deleting = background::spawn(async move {
+        match snapshots.copies().filter(|_| is_copy) {
+            Some(copies) => copies.delete_superseded(volume, &id).await,
+            None => snapshots.delete(volume, &id).await,
+        }
+    });
     if let Ok(Ok(Err(error))) = tokio::time::timeout(DELETE_TIMEOUT, deleting).await {
         return Err(failed(&action, &error));
     }
@@ -138,6 +146,9 @@ pub(crate) async fn open_snapshot(api: &Shared, found: &SnapshotAt) -> Result<Bo
         (at.volume.clone(), format!("a service that mounts volume {}", unqualify(&at.volume.name).1));
     require_role(api, &subject, api.read(move |view| view.volume_role(&volume)).await?)?;
     let unreadable = |error: io::Error| failed(&format!("read snapshot {id}"), &error);
+    if found.is_superseded_copy {
+        return superseded::open(snapshots(api)?, at.volume.id, id).map_err(unreadable);
+    }
     let open = snapshots(api)?.open(at.volume.id, id).await.map_err(unreadable)?;
     let session = api.containers.copy_snapshot(open.root()).map_err(unreadable)?;
     let keeps_open = move |_: &[u8]| {
@@ -184,8 +195,8 @@ pub(crate) fn failed(action: &str, error: &io::Error) -> Problem {
     Problem::new(code, format!("cannot {action}: {error}"))
 }
 
-/// Sends a message to the user of a streaming request.
-pub(crate) type Note = Arc<dyn Fn(String) + Send + Sync>;
+/// Sends a line to the user of a streaming request.
+pub(crate) type Note = Arc<dyn Fn(TransferLine) + Send + Sync>;
 
 /// Runs `work`, and responds with its notes, its progress and its last line. The work is dropped if the client leaves.
 pub(crate) fn stream_progress<F>(api: Shared, permit: Permit, work: impl FnOnce(Arc<Progress>, Note) -> F) -> Response
@@ -202,7 +213,7 @@ where
         let report = async {
             loop {
                 let line = tokio::select! {
-                    Some(note) = notes.recv() => TransferLine::Note(note),
+                    Some(note) = notes.recv() => note,
                     _ = ticks.tick() => match progress.read() {
                         now if now == sent => continue,
                         (done, total) => {
@@ -223,7 +234,7 @@ where
             () = api.closing.cancelled() => Err(Problem::going_down()),
         };
         while let Ok(note) = notes.try_recv() {
-            lines.send(&TransferLine::Note(note)).await;
+            lines.send(&note).await;
         }
         lines.send(&last.unwrap_or_else(|problem| TransferLine::Failed(problem.into_body()))).await;
     });

@@ -157,6 +157,13 @@ pub async fn remove(
     Ok(row)
 }
 
+/// Removes the volume with this ID on the caller's behalf, even if an app names it.
+pub(super) async fn remove_by_force(api: &Shared, id: &str) -> Result<(), Problem> {
+    let options = Options(VolumeOptions { machine: None, force: true });
+    let response = remove(api.clone(), Identity::Token, Segment(id.into()), options).await?;
+    if response.status().is_success() { Ok(()) } else { Err(crate::http::forward::error_response(response).await) }
+}
+
 /// Releases a volume whose machine is down or whose data is missing, or one that awaits its data after a restore.
 pub async fn release(
     api: Shared,

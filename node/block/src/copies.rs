@@ -23,9 +23,10 @@ use std::time::Duration;
 use rialto_data::base::ids::{PeerId, VolumeId};
 use rialto_data::model::copies::{CopyOrder, CopyReport, Fault, Role};
 use rialto_data::model::register::{RegisterReply, RegisterRequest};
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_runner::{Failure, Name, supervise};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -33,7 +34,7 @@ use tracing::warn;
 
 use crate::control::{Request, Response};
 use crate::layout::Layout;
-use crate::lock;
+use crate::{SupersededCopies, lock};
 use connection::Connection;
 use listener::Listener;
 use supervisor::{LocalCopy, Supervisor};
@@ -79,6 +80,7 @@ struct Shared {
     runtime: Handle,
     gateway: watch::Sender<Option<Ipv4Addr>>,
     table: Mutex<Table>,
+    superseded_changed: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -101,7 +103,8 @@ impl Copies {
     pub fn start(settings: Settings, daemon: Arc<dyn Daemon>) -> Self {
         let (found, settings) = (Layout::all(&settings.data), Arc::new(settings));
         let (runtime, gateway) = (Handle::current(), watch::Sender::default());
-        let copies = Self(Arc::new(Shared { settings, daemon, runtime, gateway, table: Mutex::default() }));
+        let (table, superseded_changed) = Default::default();
+        let copies = Self(Arc::new(Shared { settings, daemon, runtime, gateway, table, superseded_changed }));
         found.into_iter().for_each(|layout| copies.add(&mut lock(&copies.0.table), layout.volume, None));
         copies
     }
@@ -137,6 +140,7 @@ impl Copies {
             daemon: daemon.clone(),
             report: Mutex::default(),
             session: watch::Sender::default(),
+            superseded_changed: self.0.superseded_changed.clone(),
         });
         let (orders, receiver) = watch::channel(order);
         let supervisor = Supervisor { copy: copy.clone(), orders: receiver, port, farewell: None };
@@ -168,6 +172,25 @@ impl Copies {
     /// Returns the volumes of which this machine has a copy, or an order for one.
     pub fn volumes(&self) -> Vec<VolumeId> {
         lock(&self.0.table).entries.keys().copied().collect()
+    }
+
+    /// The copies that a forced promotion has set aside.
+    pub fn superseded(&self) -> SupersededCopies {
+        SupersededCopies::new(&self.0.settings.data, &self.0.settings.program)
+    }
+
+    /// Completes after a copy was set aside or such a copy was deleted. Only one caller may wait.
+    pub async fn superseded_changed(&self) {
+        self.0.superseded_changed.notified().await;
+    }
+
+    /// Deletes a copy that was set aside.
+    pub async fn delete_superseded(&self, volume: VolumeId, id: &str) -> io::Result<()> {
+        let store = self.superseded();
+        let id = id.to_owned();
+        let deleted = spawn_blocking(move || store.delete(volume, &id)).await?;
+        self.0.superseded_changed.notify_one();
+        deleted
     }
 
     /// Returns the last report of a copy.

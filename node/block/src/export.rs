@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
 
@@ -26,16 +26,20 @@ Usage: rialtod export-copy [--salvage] DIR FILE
 
 Arguments:
   DIR   The copy's directory, DATA/volumes/copies/ID
-  FILE  The archive to create
+  FILE  The archive to create, or - for stdout
 
 Options:
       --salvage  Also read a copy that is inconsistent or damaged. Files may then be missing or corrupt";
+
+/// The name of the archive that stands for the standard output.
+pub(crate) const STDOUT: &str = "-";
 
 /// Runs the command. `args` are the arguments after `export-copy`.
 ///
 /// Call it before the process starts a second thread.
 pub fn export_main(args: impl Iterator<Item = OsString>) -> ExitCode {
-    let (flags, paths): (Vec<OsString>, Vec<OsString>) = args.partition(|arg| arg.as_encoded_bytes().starts_with(b"-"));
+    let is_flag = |arg: &OsString| arg != STDOUT && arg.as_encoded_bytes().starts_with(b"-");
+    let (flags, paths): (Vec<OsString>, Vec<OsString>) = args.partition(is_flag);
     if flags.iter().any(|flag| flag == "--help" || flag == "-h") {
         println!("{HELP}");
         return ExitCode::SUCCESS;
@@ -44,10 +48,13 @@ pub fn export_main(args: impl Iterator<Item = OsString>) -> ExitCode {
         eprintln!("{HELP}");
         return ExitCode::from(2);
     };
-    let (dir, file) = (Path::new(dir), Path::new(file));
+    let dir = Path::new(dir);
+    let file = (file != STDOUT).then(|| Path::new(file));
     match export(dir, file, !flags.is_empty()) {
         Ok(()) => {
-            eprintln!("wrote {}; a copy that was behind lacks the volume's later writes", file.display());
+            if let Some(file) = file {
+                eprintln!("wrote {}; a copy that was behind lacks the volume's later writes", file.display());
+            }
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -57,11 +64,13 @@ pub fn export_main(args: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
-fn export(dir: &Path, file: &Path, salvages: bool) -> io::Result<()> {
+fn export(dir: &Path, file: Option<&Path>, salvages: bool) -> io::Result<()> {
     if !dir.join("metadata").try_exists()? {
         return Err(io::Error::other("it holds no copy; name a directory in DATA/volumes/copies"));
     }
-    if file.try_exists()? {
+    if let Some(file) = file
+        && file.try_exists()?
+    {
         return Err(io::Error::other(format!("{} exists; name a new file", file.display())));
     }
     let _lock = lock(dir)?;
@@ -78,16 +87,20 @@ fn export(dir: &Path, file: &Path, salvages: bool) -> io::Result<()> {
     let options = Options { size: store.size(), repair: salvages, ..Options::default() };
     let device = Arc::new(Overlay::new(store.handle(), salvages));
     let at = fs::canonicalize(dir)?.join("export");
-    let mut partial = file.as_os_str().to_owned();
-    partial.push(".partial");
+    let partial = file.map(|file| {
+        let mut partial = file.as_os_str().to_owned();
+        partial.push(".partial");
+        PathBuf::from(partial)
+    });
     let result = frontend::mount(device.clone(), &at, options).and_then(|mounted| {
         if mounted.needs_repair() {
             return Err(needs_salvage("its file system is damaged"));
         }
-        let written = write_archive(&at.join("data"), Path::new(&partial));
+        let written = write_archive(&at.join("data"), partial.as_deref());
         mounted.unmount().and(written)
     });
     let result = if device.has_met_damage() { Err(needs_salvage("it has damaged blocks")) } else { result };
+    let Some((partial, file)) = partial.zip(file) else { return result };
     if result.is_err() {
         let _ = fs::remove_file(&partial);
     }
@@ -101,7 +114,7 @@ fn needs_salvage(cause: &str) -> io::Error {
 }
 
 /// Takes the lock that the copy's process holds while it runs.
-fn lock(dir: &Path) -> io::Result<File> {
+pub(crate) fn lock(dir: &Path) -> io::Result<File> {
     let opened = File::options().create(true).append(true).open(dir.join("lock"));
     let file =
         opened.map_err(|error| io::Error::other(format!("{error}; the command needs root and a writable disk")))?;
@@ -114,15 +127,21 @@ fn lock(dir: &Path) -> io::Result<File> {
     }
 }
 
-fn write_archive(data: &Path, path: &Path) -> io::Result<()> {
-    let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
-    let archive = opened.map_err(|error| io::Error::other(format!("cannot create {}: {error}", path.display())))?;
+/// Without a path, it writes to the standard output.
+fn write_archive(data: &Path, path: Option<&Path>) -> io::Result<()> {
+    let create = |path: &Path| {
+        let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
+        opened.map_err(|error| io::Error::other(format!("cannot create {}: {error}", path.display())))
+    };
+    let archive = path.map(create).transpose()?;
     let mut tar = Command::new("tar");
     tar.arg("-C").arg(data).args(["--xattrs", "--numeric-owner", "-c", "-f", "-", "."]).env_remove("TAR_OPTIONS");
-    let status = tar.stdout(archive.try_clone()?).status();
-    let status = status.map_err(|error| io::Error::other(format!("cannot run tar: {error}")))?;
+    if let Some(archive) = &archive {
+        tar.stdout(archive.try_clone()?);
+    }
+    let status = tar.status().map_err(|error| io::Error::other(format!("cannot run tar: {error}")))?;
     if !status.success() {
         return Err(io::Error::other(format!("tar failed ({status})")));
     }
-    archive.sync_all()
+    archive.map_or(Ok(()), |archive| archive.sync_all())
 }

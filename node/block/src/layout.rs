@@ -12,6 +12,7 @@
 //! | `…/tasks` | One empty file for the cgroup of each task that uses the volume |
 //! | `…/mounts` | The mount points of its snapshots |
 //! | `…/export` | The mount point of `rialtod export-copy` |
+//! | `volumes/superseded` | The copies that a forced promotion has set aside |
 //! | `copy-marks/ID` | Says that this machine has had the copy. It is not on the volumes' disk |
 
 use std::collections::BTreeSet;

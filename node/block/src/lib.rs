@@ -7,6 +7,7 @@
 //! | [`frontend`] | `rialtod volume` | Shows the volume as a mounted file system |
 //! | [`disk`] | `rialtod volume` | The files of the store |
 //! | `export` | `rialtod export-copy` | Reads the files of a copy that has no process |
+//! | `superseded` | The daemon | The copies that a forced promotion has set aside |
 //! | `control`, `greeting` | Both | The protocol between the two, and the first bytes on the network |
 //! | `layout`, `tasks` | Both | A copy's directory, and the tasks that use its volume |
 //!
@@ -23,6 +24,7 @@ pub mod frontend;
 mod greeting;
 mod layout;
 mod process;
+mod superseded;
 mod tasks;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -30,6 +32,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use copies::{Copies, Daemon, MountedSnapshot, Settings, end_orphans};
 pub use export::export_main;
 pub use process::volume_main;
+pub use superseded::SupersededCopies;
 
 /// A panic ends a copy's process, and the daemon's values are valid after each statement.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

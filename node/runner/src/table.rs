@@ -59,6 +59,7 @@ workers! {
     KeySpaces "key-spaces" "deletes the etcd keys of removed namespaces",
     SoleVoter "sole-voter" "notices that the lock group has only one voter",
     CopyReports "copy-reports" "reports the copies of block volumes",
+    SupersededCopies "superseded-copies" "reports and deletes the copies that a forced promotion has set aside",
     VolumeScan "volume-scan" "looks for missing and obsolete volumes",
     Snapshots "snapshots" "takes and deletes scheduled snapshots",
     ImageStores "image-stores" "follows the image stores of namespaces",
@@ -92,6 +93,7 @@ workers! {
     Sources "sources" "deploys apps from Git repositories",
     MachinePools "machine-pools" "creates and deletes the machines of pools",
     VolumeBackups "volume-backups" "starts the scheduled backups of this machine's volumes",
+    Drills "drills" "starts scheduled drills, and removes the copies of interrupted ones",
     ClusterBackups "cluster-backups" "takes the cluster's scheduled backups, and recovers its volumes",
 
     // The parts of the daemon that have a crate of their own.

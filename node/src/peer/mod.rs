@@ -278,6 +278,9 @@ fn start_container_workers(cx: &Context, sessions: &Sessions, copies: Option<Cop
     services::cache_eviction::start(cx);
     services::sibling_hosts::start(cx, sessions.clone());
     services::usage_monitor::start(cx, sessions.clone());
+    if let Some(copies) = &copies {
+        services::superseded_copies::start(cx, copies.clone());
+    }
     let snapshots = Snapshots::new(sessions.volume_stores().0, copies);
     services::snapshots::start(cx, snapshots.clone());
     snapshots

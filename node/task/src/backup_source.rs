@@ -1,4 +1,4 @@
-//! Shows a snapshot to the task that backs it up.
+//! Shows a snapshot to the task that backs it up, or a scratch directory to the task that reads a backup.
 //!
 //! A task's specification names no snapshot. The daemon creates a symlink in `DATA/backup-sources` that is named after
 //! the task's app, so a user cannot ask for such a mount.
@@ -11,10 +11,14 @@ use std::path::{Path, PathBuf};
 use rialto_data::model::TaskSpec;
 use rialto_data::model::backup_task::BackupTask;
 use rialto_data::model::namespace::qualify;
+use rialto_node_base::sys::remove_tree::remove_tree;
 
 use crate::mounts::{Mounted, Source};
+use crate::volumes::DATA;
 
 const SOURCES: &str = "backup-sources";
+/// The extension of the link to a scratch directory, and the start of the name of such a directory.
+const SCRATCH: &str = ".scratch";
 
 /// The offer of a directory to one backup task. Dropping it withdraws the offer.
 pub struct OfferedSource(PathBuf);
@@ -26,6 +30,56 @@ impl OfferedSource {
         let link = link_of(data, namespace, app);
         symlink(directory.canonicalize()?, &link).map(|()| Self(link))
     }
+}
+
+/// A directory that restic fills with a backup. It is laid out like a volume's. Dropping it deletes it.
+pub struct Scratch(PathBuf);
+
+impl Scratch {
+    /// The path in the container of a directory for restic's cache. The files go to [`BackupTask::DATA`].
+    pub const CACHE: &str = "/cache";
+
+    /// Creates one in the data directory `data`. No other may have the name.
+    pub fn new(data: &Path, name: &str) -> io::Result<Self> {
+        let scratch = Self(data.join(SOURCES).join(format!("{SCRATCH}-{name}")));
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(scratch.data())?;
+        fs::DirBuilder::new().mode(0o700).create(cache_of(&scratch.0))?;
+        Ok(scratch)
+    }
+
+    pub fn root(&self) -> &Path {
+        &self.0
+    }
+
+    /// The directory with the backup's files. A task can change its content, but cannot replace it.
+    pub fn data(&self) -> PathBuf {
+        self.0.join(DATA)
+    }
+
+    /// Offers the directory to the backup task of an app, for writing.
+    pub fn offer(&self, data: &Path, namespace: &str, app: &str) -> io::Result<OfferedSource> {
+        OfferedSource::new(data, namespace, &format!("{app}{SCRATCH}"), &self.0)
+    }
+
+    /// Deletes the files now. It blocks.
+    pub fn clear(&self) -> io::Result<()> {
+        remove_tree(&self.data())
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        delete_in_background(std::mem::take(&mut self.0));
+    }
+}
+
+fn cache_of(scratch: &Path) -> PathBuf {
+    scratch.join("cache")
+}
+
+/// After a failure, the next start deletes the rest.
+fn delete_in_background(dir: PathBuf) {
+    let _ = std::thread::Builder::new().name("rialto-delete".into()).spawn(move || remove_tree(&dir));
 }
 
 impl Drop for OfferedSource {
@@ -41,11 +95,26 @@ pub fn empty(data: &Path) -> io::Result<PathBuf> {
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).map(|()| path)
 }
 
-/// Withdraws the offers of an earlier run of the daemon.
+/// Withdraws the offers of an earlier run of the daemon, and deletes its scratch directories.
 pub fn clear(data: &Path) {
-    for link in fs::read_dir(data.join(SOURCES)).into_iter().flatten().flatten() {
-        let _ = fs::remove_file(link.path());
+    for entry in fs::read_dir(data.join(SOURCES)).into_iter().flatten().flatten() {
+        if fs::remove_file(entry.path()).is_err() && entry.file_name().to_string_lossy().starts_with(SCRATCH) {
+            delete_in_background(entry.path());
+        }
     }
+}
+
+/// The writable mounts of the scratch directory that is offered to a task, if any.
+pub fn scratch_mounts(data: &Path, task: &TaskSpec) -> Vec<Mounted> {
+    if task.container.options().backup.is_none() {
+        return Vec::new();
+    }
+    let app = &task.task.app;
+    let Ok(root) = fs::read_link(link_of(data, &app.namespace, &format!("{}{SCRATCH}", app.name))) else {
+        return Vec::new();
+    };
+    let mount = |from, at: &str| Mounted { from, at: at.into(), read_only: false, fill: false, source: Source::Own };
+    vec![mount(root.join(DATA), BackupTask::DATA), mount(cache_of(&root), Scratch::CACHE)]
 }
 
 /// The read-only mount of the directory that is offered to a task, if any.

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -51,7 +51,7 @@ struct Writer {
 pub(crate) struct Frozen {
     writers: Vec<Writer>,
     began: Instant,
-    _starts: Held,
+    _starts: Vec<Held>,
     /// Two volumes can have a task in common, and concurrent passes would lengthen each other.
     _turn: Option<MutexGuard<'static, ()>>,
 }
@@ -61,11 +61,11 @@ fn unsettled() -> io::Error {
 }
 
 impl Frozen {
-    /// Freezes the tasks that can write to a volume, and keeps others from starting. `check` can end the wait for them.
-    pub fn begin(store: &VolumeStore, id: VolumeId, check: &dyn Fn() -> io::Result<()>) -> io::Result<Self> {
+    /// Freezes the tasks that can write to these volumes, and keeps others from starting. `check` can end the wait.
+    pub fn begin(store: &VolumeStore, ids: &[VolumeId], check: &dyn Fn() -> io::Result<()>) -> io::Result<Self> {
         let began = Instant::now();
         loop {
-            match check().and_then(|()| Self::try_begin(store, id)) {
+            match check().and_then(|()| Self::try_begin(store, ids)) {
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 Err(_) if began.elapsed() > SETTLE_MAX => return Err(unsettled()),
                 Err(_) => std::thread::sleep(SETTLE_PAUSE),
@@ -74,11 +74,12 @@ impl Frozen {
         }
     }
 
-    fn try_begin(store: &VolumeStore, id: VolumeId) -> io::Result<Self> {
+    fn try_begin(store: &VolumeStore, ids: &[VolumeId]) -> io::Result<Self> {
         static TURN: Mutex<()> = Mutex::new(());
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        let starts = mounts::bar_starts(&store.dir(id))?;
-        let writers = writers(&store.0.with_file_name(TASKS), &Path::new(&id.hex()).join(DATA))?;
+        let starts = ids.iter().map(|id| mounts::bar_starts(&store.dir(*id))).collect::<io::Result<_>>()?;
+        let data: Vec<PathBuf> = ids.iter().map(|id| Path::new(&id.hex()).join(DATA)).collect();
+        let writers = writers(&store.0.with_file_name(TASKS), &data)?;
         let turn = (!writers.is_empty()).then_some(turn);
         thawed_at().retain(|_, at| at.is_none_or(|at| at.elapsed() < REMEMBERED));
         thawed_at().extend(writers.iter().map(|writer| (writer.dir_name.clone(), None)));
@@ -148,9 +149,10 @@ impl Writer {
     }
 }
 
-/// Connects to the tasks that mount the directory whose path ends with `data` for writing.
-fn writers(tasks: &Path, data: &Path) -> io::Result<Vec<Writer>> {
-    let can_write = |plan: &Plan| plan.mounts.iter().any(|mount| !mount.read_only && mount.from.ends_with(data));
+/// Connects to the tasks that mount a directory for writing whose path ends with one of `data`.
+fn writers(tasks: &Path, data: &[PathBuf]) -> io::Result<Vec<Writer>> {
+    let is_meant = |from: &Path| data.iter().any(|data| from.ends_with(data));
+    let can_write = |plan: &Plan| plan.mounts.iter().any(|mount| !mount.read_only && is_meant(&mount.from));
     let entries = match fs::read_dir(tasks) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,

@@ -5,36 +5,26 @@
 //! through the deletion of the volume, and the last one completes that deletion.
 
 mod replaced;
+mod taking;
 #[cfg(test)]
 mod tests;
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
-use nix::unistd::syncfs;
 use rialto_data::base::ids::VolumeId;
 use rialto_data::model::snapshots::{Origin, Snapshot};
 use rialto_node_base::reserve;
-use rialto_node_base::sys::process::wall_ms;
-use rialto_node_base::sys::tree_size::tree_size;
 
 pub use self::replaced::{Reservation, keep_replaced};
-use crate::freeze::Frozen;
 use crate::mounts::{self, Held, clear};
-use crate::transfer::LocalCopy;
 use crate::volumes::{DATA, GOING, VolumeStore};
 
 const SNAPSHOTS: &str = "snapshots";
 /// The start of the name of a snapshot that is not complete.
 const DRAFT: &str = "new-";
-/// A pass that takes longer than this leaves many changes behind, so another precedes the pause.
-const LONG_PASS: Duration = Duration::from_millis(500);
-/// The maximum number of passes while the tasks run.
-const LIVE_PASSES_MAX: u32 = 3;
 
 /// How much of a copy is done, in bytes. Each pass of a snapshot starts again at 0.
 #[derive(Debug, Default)]
@@ -176,93 +166,4 @@ impl VolumeStore {
         unlisted();
         reserve::for_deletion(&self.0, || clear(&going))
     }
-
-    /// Copies a volume, given with its stored name, into the snapshot `draft`, and returns that with its time and size.
-    /// It fails if it needs more than `room` bytes, or once `is_wanted` returns `false`. A failure leaves nothing behind.
-    ///
-    /// A volume that no task has used yet has no directory, and fails with [`io::ErrorKind::NotFound`].
-    pub fn take_snapshot(
-        &self,
-        (volume, name): (VolumeId, &str),
-        draft: Snapshot,
-        room: Option<u64>,
-        progress: &Progress,
-        is_wanted: &dyn Fn() -> bool,
-    ) -> io::Result<Snapshot> {
-        self.require(volume, name)?;
-        if !self.data(volume).is_dir() {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "it is empty, because no task has used it yet"));
-        }
-        let (bytes, _) = self.measure(volume)?;
-        if room.is_some_and(|room| bytes > room) {
-            return Err(no_room());
-        }
-        progress.expect(bytes);
-        let dir = self.dir(volume).join(SNAPSHOTS).join(format!("{DRAFT}{}", draft.id));
-        let check = || match (is_wanted(), self.data(volume).exists()) {
-            (false, _) => Err(io::Error::new(io::ErrorKind::Interrupted, "the snapshot was abandoned")),
-            (_, false) => Err(io::Error::other("the volume was moved or removed meanwhile")),
-            _ => Ok(()),
-        };
-        let taken = self.begin_draft(volume, &dir).and_then(|_lock| {
-            let copy = LocalCopy::new(self.data(volume), dir.join(DATA), bytes);
-            let taken_at = self.fill(volume, copy, progress, &check)?;
-            complete_draft(&dir, draft, taken_at)
-        });
-        taken.map_err(|error| {
-            // After a failure, the next start deletes the rest.
-            let _ = reserve::for_deletion(&self.0, || clear(&dir));
-            match error.raw_os_error() {
-                Some(_) if reserve::lacks_space(&error) => io::Error::new(error.kind(), "the machine's disk is full"),
-                _ => check().err().unwrap_or(error),
-            }
-        })
-    }
-
-    /// Creates the directory of a snapshot, but never that of its volume, which may just have been removed.
-    fn begin_draft(&self, volume: VolumeId, dir: &Path) -> io::Result<SnapshotReader> {
-        match fs::DirBuilder::new().mode(0o700).create(self.dir(volume).join(SNAPSHOTS)) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            created => created?,
-        }
-        fs::create_dir(dir)?;
-        let lock = self.reader(volume, dir.into())?;
-        fs::create_dir(dir.join(DATA)).map(|()| lock)
-    }
-
-    /// Runs the passes, and returns the time that the copy shows.
-    fn fill(
-        &self,
-        volume: VolumeId,
-        mut copy: LocalCopy,
-        progress: &Progress,
-        check: &dyn Fn() -> io::Result<()>,
-    ) -> io::Result<u64> {
-        let mut took_before = Duration::MAX;
-        for _ in 0..LIVE_PASSES_MAX {
-            let began = Instant::now();
-            progress.done.store(0, Ordering::Relaxed);
-            copy.pass(false, &progress.done, check)?;
-            // Another pass helps only while they keep getting shorter.
-            let took = began.elapsed();
-            if took < LONG_PASS || took > std::mem::replace(&mut took_before, took) / 2 {
-                break;
-            }
-        }
-        let frozen = Frozen::begin(self, volume, check)?;
-        let inode = || fs::metadata(self.data(volume)).map(|found| found.ino());
-        let (taken_at, before) = (wall_ms(), inode()?);
-        copy.pass(true, &AtomicU64::new(0), &|| frozen.check().and_then(|()| check()))?;
-        frozen.end()?;
-        if inode()? == before { Ok(taken_at) } else { Err(io::Error::other("the volume was restored meanwhile")) }
-    }
-}
-
-/// Makes a filled snapshot durable, and gives it its name.
-fn complete_draft(dir: &Path, mut snapshot: Snapshot, taken_at: u64) -> io::Result<Snapshot> {
-    let parent = File::open(dir.parent().ok_or(io::ErrorKind::InvalidInput)?)?;
-    syncfs(&parent)?;
-    (snapshot.taken_at, snapshot.bytes) = (taken_at, tree_size(&dir.join(DATA))?.bytes);
-    fs::rename(dir, dir.with_file_name(format!("{}.{}", snapshot.label(), snapshot.bytes)))?;
-    parent.sync_all().map(|()| snapshot)
 }

@@ -1,7 +1,7 @@
 //! What every worker gets from the peer and from the API.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::ports::{Events, Inviter, SecretStore, Voters};
 use crate::sources::{Fetched, Followers};
 use crate::system_task::Slots;
 use crate::volume_backups::job::Jobs;
-use crate::{forwarding, traffic, usage};
+use crate::{drills, forwarding, traffic, usage};
 
 /// The workers' dependencies, and the state that they share with the API's handlers.
 #[doc(hidden)]
@@ -60,6 +60,7 @@ pub struct Context {
     pub system_tasks: Slots,
     pub backups: Jobs,
     pub followers: Followers,
+    pub drills: drills::Busy,
 }
 
 /// The result of a call of the API.
@@ -124,6 +125,15 @@ pub trait Host: Send + Sync + 'static {
         source: Answer<'a, Box<dyn Duplex>>,
         progress: &'a Progress,
     ) -> Answer<'a, ()>;
+
+    /// Opens a session that reads a directory of this machine, which is laid out like a volume's.
+    fn read_directory(&self, root: &Path) -> std::io::Result<Box<dyn Duplex>>;
+
+    /// Runs the drill of an app, and reports its result. It fails only if it reports nothing.
+    fn run_scheduled_drill<'a>(self: Arc<Self>, namespace: &'a str, app: &'a str) -> Answer<'a, ()>;
+
+    /// Removes the copy of a drill with its volumes and secrets.
+    fn remove_drill_copy<'a>(self: Arc<Self>, namespace: &'a str, copy: &'a str) -> Answer<'a, ()>;
 }
 
 impl Context {

@@ -17,6 +17,7 @@
 //! | `sources` | Apps that follow a Git repository |
 //! | `machine_pools` | The jobs of the pools' controllers |
 //! | `volume_backups` | Backups of volumes to restic repositories, and their schedules |
+//! | `drills` | The schedules of drills, and the removal of their copies |
 //! | `cluster` | The cluster's scheduled backups, and the recovery of volumes |
 //! | `http` | The API's error type, and requests to other peers |
 //! | `outbound` | The guard for connections to the addresses that users name |
@@ -24,6 +25,7 @@
 pub mod audit;
 pub mod cluster;
 mod context;
+pub mod drills;
 pub mod forecast;
 pub mod forwarding;
 pub mod http;
@@ -68,6 +70,7 @@ pub fn start(context: &Arc<Context>, enabled: Enabled) {
         forwarding::start(context);
         sources::start(context);
         forecast::worker::start(context);
+        drills::start(context);
     }
     volume_backups::start(context);
     if enabled.cluster_backups {

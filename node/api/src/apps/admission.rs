@@ -218,7 +218,7 @@ async fn put(api: &Shared, stored: &str, value: Option<Vec<u8>>) -> Result<bool,
 }
 
 /// Repeats a write while the peer slows the namespace down. A deploy's own secrets can use up its share of the writes.
-async fn until_not_busy<T, F>(write: impl Fn() -> F) -> Result<T, Problem>
+pub(crate) async fn until_not_busy<T, F>(write: impl Fn() -> F) -> Result<T, Problem>
 where
     F: Future<Output = Result<T, Problem>>,
 {

@@ -338,7 +338,7 @@ impl Shared {
     }
 
     /// Like [`Shared::change`], for some services of an app.
-    async fn change_services(
+    pub(crate) async fn change_services(
         &self,
         change: ChangeId,
         app: String,

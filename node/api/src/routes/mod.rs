@@ -4,6 +4,7 @@
 //!
 //! - One middleware checks each request against its row. A handler forwards through `Shared`, which names the caller.
 
+mod app_backups;
 mod audit;
 mod forecast;
 mod forwarding;

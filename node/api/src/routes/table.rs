@@ -51,6 +51,7 @@ pub fn sections() -> Vec<Section> {
         app_routes(),
         compose_routes(),
         super::sources::section(),
+        super::app_backups::section(),
         super::routing::section(),
         task_routes(),
         super::forwarding::section(),

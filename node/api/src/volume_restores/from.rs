@@ -16,7 +16,7 @@ use rialto_protocol::model::snapshots::is_snapshot_id;
 use rialto_protocol::view::{RestorePlan, SnapshotAt};
 use tokio::io::duplex;
 
-use super::{catching_up, destination, plan, revert, serve};
+use super::{catching_up, destination, plan, revert, serve, undo_advice};
 use crate::Shared;
 use crate::http::authorize::admit_to;
 use crate::http::error::Problem;
@@ -72,12 +72,18 @@ pub async fn restore(
         body.machine = Some(plan.peer.hex());
         return send_json(&api, plan.peer, &plan.machine, path, &body).await;
     }
-    Ok(stream_progress(api.clone(), permit, move |progress, note| async move {
-        match &source {
+    Ok(stream_progress(api.clone(), permit, move |progress, send| async move {
+        let note = |text: String| send(TransferLine::Note(text));
+        let kept = match &source {
             Source::Snapshot(found) if revert::is_possible(&api, &plan, found) => {
-                revert::revert(&api, &plan, found, &*note).await?;
+                revert::revert(&api, &plan, found, &note).await?
             }
-            _ => restore_from(&api, &plan, open(&there, &source, &progress, &*note), &progress, &*note).await?,
+            _ => restore_from(&api, &plan, open(&there, &source, &progress, &note), &progress, &note).await?,
+        };
+        match kept {
+            Some(snapshot) if body.reports_kept => send(TransferLine::Kept(snapshot)),
+            Some(snapshot) => note(undo_advice(&api, &plan, &snapshot)),
+            None => {}
         }
         Ok(TransferLine::Restored { machine: plan.machine })
     }))
@@ -107,22 +113,22 @@ async fn open(
 }
 
 /// Restores the volume of `plan` on this machine. `source` is a session that reads the path `/` as an archive. The
-/// volume changes only if that session ends well.
+/// volume changes only if that session ends well. Returns the ID of the snapshot that keeps the replaced data.
 pub(crate) async fn restore_from(
     api: &Shared,
     plan: &RestorePlan,
     source: impl Future<Output = Result<Box<dyn Duplex>, Problem>>,
     progress: &Progress,
     note: impl FnMut(String),
-) -> Result<(), Problem> {
+) -> Result<Option<String>, Problem> {
     let volume = destination(api, plan).await?;
     let source = SessionClient::new(source.await?);
     let (outer, inner) = duplex(FRAME_BYTES_MAX);
-    let serving = background::spawn(serve(api.clone(), plan.clone(), volume, inner));
+    let serving = background::spawn(serve(api.clone(), plan.clone(), volume, inner, false));
     let relayed = relay(source, SessionClient::new(Box::new(outer)), progress, note).await;
     // A failed restore of a new volume removes its directory before it ends.
-    let _ = serving.await;
-    relayed
+    let kept = serving.await.ok().flatten();
+    relayed.map(|()| kept)
 }
 
 async fn relay(

@@ -13,15 +13,17 @@ use crate::volume_snapshots::{failed, snapshots};
 
 pub(super) fn is_possible(api: &Shared, plan: &RestorePlan, found: &SnapshotAt) -> bool {
     let id = found.at.volume.id;
-    plan.existing.as_ref().is_some_and(|volume| volume.id == id) && snapshots(api).is_ok_and(|all| all.can_revert(id))
+    let is_own = !found.is_superseded_copy && plan.existing.as_ref().is_some_and(|volume| volume.id == id);
+    is_own && snapshots(api).is_ok_and(|all| all.can_revert(id))
 }
 
+/// Returns the ID of the snapshot that keeps the replaced data.
 pub(super) async fn revert(
     api: &Shared,
     plan: &RestorePlan,
     found: &SnapshotAt,
     note: impl Fn(String),
-) -> Result<(), Problem> {
+) -> Result<Option<String>, Problem> {
     let volume = destination(api, plan).await?;
     let stored = volume.name.clone();
     if let Some(reason) = api.read(move |view| view.transit_reason(&stored)).await? {
@@ -30,12 +32,12 @@ pub(super) async fn revert(
     let (outer, inner) = duplex(FRAME_BYTES_MAX);
     let (input, output) = split(inner);
     let work = async {
-        let mut client = Client { input, output };
+        let mut client = Client { input, output, kept: None, is_user: false };
         wait_until_unused(api, volume.id, &mut client).await?;
         for warning in &plan.warnings {
             client.note(format!("warning: {warning}")).await?;
         }
-        let undo = prepare_undo(api, plan, &volume, &mut client).await?;
+        let undo = prepare_undo(api, &volume, &mut client).await?;
         let row = found.row();
         client
             .note(format!("returning volume {} to snapshot {}, taken at {}", row.volume, row.id, row.taken_at))
@@ -46,7 +48,7 @@ pub(super) async fn revert(
             undo.finish(false).await;
         }
         reverted.map_err(|error| failed(&format!("return to snapshot {}", row.id), &error))?;
-        record(api, plan, volume.id).await
+        record(api, plan, volume.id).await.map(|()| client.kept)
     };
     let pass_notes = async {
         let mut notes = SessionClient::new(Box::new(outer));

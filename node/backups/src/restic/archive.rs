@@ -4,7 +4,7 @@
 //! and mode. Each path gets a prefix of the same length instead, so no size in the archive changes.
 
 use super::contents::Contents;
-use super::error::{Cause, Error};
+use super::error::Error;
 
 const OLD_ROOT: &[u8] = b"data";
 const NEW_ROOT: &[u8] = b"././";
@@ -68,9 +68,7 @@ impl VolumeArchive {
         if self.seen == listed && self.content_left == 0 && self.held.is_empty() {
             return Ok(());
         }
-        let seen = self.seen;
-        let message = format!("the backup is damaged: it lists {listed}, but restic read {seen}; choose another one");
-        Err(Error { cause: Cause::Damaged, message })
+        Err(listed.mismatch(self.seen))
     }
 
     /// The number of bytes that the header and its extension still lack.

@@ -167,8 +167,17 @@ impl Restic {
     ///
     /// Fails with [`Cause::NoRepository`] if there is none.
     pub async fn list(&self) -> Result<Vec<Backup>, Error> {
-        self.probe().await?;
-        Ok(self.inventory().await?.backups)
+        Ok(self.open_inventory().await?.backups)
+    }
+
+    /// Runs [`Restic::probe`] and [`Restic::inventory`] at once. The first gives up sooner, and explains a failure.
+    ///
+    /// # Errors
+    ///
+    /// Fails like both.
+    pub async fn open_inventory(&self) -> Result<Inventory, Error> {
+        let ((), inventory) = tokio::try_join!(self.probe(), async { Ok(self.inventory().await) })?;
+        inventory
     }
 
     /// Checks that the repository opens, and writes nothing.
@@ -205,7 +214,30 @@ impl Restic {
     ///
     /// Fails if a directory of the backup is damaged.
     pub async fn contents(&self, backup: &Backup) -> Result<Contents, Error> {
-        let mut running = self.start(&["ls", "--json", "--no-lock", &backup.id], Patience::Long).await?;
+        self.count(backup, &[]).await
+    }
+
+    /// Writes a backup of files to [`VolumeArchive::DIRECTORY`], and returns what that must then hold. restic keeps the
+    /// backup's directories in `cache`, because it would otherwise fetch each one several times.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backup is damaged, or if a file cannot be written.
+    pub async fn restore(&self, backup: &Backup, cache: &str) -> Result<Contents, Error> {
+        let cached = ["--no-cache=false", "--cache-dir", cache];
+        let restore = ["restore", "--no-lock", "--target", "/", "--include", VolumeArchive::DIRECTORY, &backup.id];
+        let restoring = async {
+            // Newer versions print their status even while they hang, so output does not count as progress.
+            let mut running = self.start(&[&restore[..], &cached].concat(), Patience::Silent).await?;
+            while running.output().await?.is_some() {}
+            Ok(())
+        };
+        Ok(tokio::try_join!(restoring, self.count(backup, &cached))?.1)
+    }
+
+    async fn count(&self, backup: &Backup, flags: &[&str]) -> Result<Contents, Error> {
+        let arguments = [&["ls", "--json", "--no-lock", &backup.id][..], flags].concat();
+        let mut running = self.start(&arguments, Patience::Long).await?;
         let mut tally = Tally::default();
         while let Some(bytes) = running.output().await? {
             running.note_progress();

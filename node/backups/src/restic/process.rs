@@ -53,6 +53,8 @@ pub(super) enum Patience {
     Short,
     /// For a transfer, which should outlast a brief outage.
     Long,
+    /// For a transfer that does not show its progress.
+    Silent,
 }
 
 impl Patience {
@@ -61,6 +63,7 @@ impl Patience {
         match self {
             Patience::Short => (Duration::from_secs(60), 3),
             Patience::Long => (Duration::from_secs(3_600), 40),
+            Patience::Silent => (Duration::from_secs(24 * 3_600), 40),
         }
     }
 }

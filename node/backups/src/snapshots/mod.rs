@@ -3,6 +3,7 @@
 //! A plain volume keeps each snapshot as a directory ([`rialto_node_task::snapshots`]). A block volume keeps them in its
 //! copies, and only its primary can use them.
 
+mod together;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,6 +104,11 @@ impl Snapshots {
 
     fn copies_of(&self, volume: VolumeId) -> Option<&Copies> {
         self.0.copies.as_ref().filter(|copies| copies.has(volume) || self.0.store.is_block(volume))
+    }
+
+    /// This machine's copies of block volumes, if it can have any.
+    pub fn copies(&self) -> Option<&Copies> {
+        self.0.copies.as_ref()
     }
 
     /// Whether a volume has nothing to copy, because no task has used it yet. This blocks.

@@ -12,7 +12,7 @@ use rialto_node_base::background::{self, spawn_blocking};
 use rialto_node_process::launch::Program;
 use rialto_node_runner::{failed, joined, succeeded};
 use rialto_primitives::Backoff;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
@@ -22,7 +22,7 @@ use super::listener::Port;
 use super::{Daemon, Settings, explain, launch};
 use crate::control::{Command, Notice, Request, VERSION};
 use crate::layout::Layout;
-use crate::{frontend, lock};
+use crate::{frontend, lock, superseded};
 
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of register requests of one copy that may be unanswered.
@@ -42,6 +42,7 @@ pub(super) struct LocalCopy {
     pub daemon: Arc<dyn Daemon>,
     pub report: Mutex<Option<CopyReport>>,
     pub session: watch::Sender<Session>,
+    pub superseded_changed: Arc<Notify>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -169,6 +170,11 @@ impl Supervisor {
 
     async fn delete(&mut self) -> io::Result<()> {
         self.copy.end_process().await?;
+        let keeps_as = self.orders.borrow().as_ref().and_then(|order| order.keeps_as);
+        if let Some(number) = keeps_as {
+            self.copy.blocking(move |copy| superseded::set_aside(&copy.settings.data, &copy.layout, number)).await?;
+            self.copy.superseded_changed.notify_one();
+        }
         self.copy.blocking(|copy| launch::delete(&copy.layout)).await?;
         let mut report = CopyReport::default();
         report.role = Role::Deleted;

@@ -75,6 +75,11 @@ impl Locks {
                 self.client(stream).await
             }
             Source::Task(task) => {
+                if let IpAddr::V4(address) = from
+                    && self.handle.view(move |view| view.is_drill_address(address)).await != Some(false)
+                {
+                    return Err(Refusal::Drill);
+                }
                 let locks = self.in_key_space(KeySpace::of(&task.namespace, task.incarnation.into())).await?;
                 let _permit = locks.group.reserve(Slot::Connection)?;
                 tokio::select! {
@@ -127,6 +132,8 @@ impl Locks {
 enum Refusal {
     #[error("no task of this machine has the client's address")]
     UnknownTask,
+    #[error("the copy of a drill could take the locks of its original")]
+    Drill,
     #[error("no voter of the lock group is reachable")]
     NoVoter,
     #[error(transparent)]

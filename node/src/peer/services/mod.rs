@@ -58,6 +58,7 @@ pub mod shipped;
 mod short_names;
 pub mod sibling_hosts;
 pub mod snapshots;
+pub mod superseded_copies;
 pub mod task_network;
 pub mod tls;
 pub mod traffic;

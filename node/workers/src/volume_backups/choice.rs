@@ -22,7 +22,11 @@ pub fn is_dump(backup: &Backup) -> bool {
 }
 
 /// `id` is [`LATEST`], or the start of an ID.
-pub fn choose(inventory: Inventory, lineage: &Lineage, id: &str, wants_dump: bool) -> Result<Chosen, Problem> {
+pub fn choose(mut inventory: Inventory, lineage: &Lineage, id: &str, wants_dump: bool) -> Result<Chosen, Problem> {
+    // The backup of a whole app holds files, even if the volume has a `dump`.
+    if wants_dump && id == LATEST && inventory.backups.iter().any(is_dump) {
+        inventory.backups.retain(is_dump);
+    }
     let chosen = if id == LATEST { latest(inventory, lineage)? } else { named(inventory, id)? };
     let (content, next_step) = match (is_dump(&chosen.backup), wants_dump) {
         (true, false) => {

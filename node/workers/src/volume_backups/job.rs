@@ -1,17 +1,12 @@
 //! Takes one backup of a volume of this machine, and records its start and its outcome in the ledger.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use rialto_node_backups::restic::{Cause, Restic, Saved, Target};
-use rialto_node_backups::snapshots::{OpenSnapshot, Progress as Copied};
 use rialto_node_base::pool::Pool;
-use rialto_node_task::backup_source;
-use rialto_node_task::transfer::on_thread;
-use rialto_node_task::volumes::VolumeStore;
 use rialto_protocol::api::{ErrorCode, VolumeBackupLine};
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::backup_record::{BackupEvent, StoredBackup};
@@ -21,9 +16,10 @@ use rialto_protocol::model::system_task::SystemKind;
 use rialto_protocol::steward::repository::{FIRST, REQUESTED};
 use rialto_protocol::view::BackupJob;
 use tokio::sync::{Mutex as Turn, Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
-use super::task::{Plan, credentials};
+use super::source::{self, Source};
+use super::task::{Data, Plan, credentials};
 use super::upkeep::Verdict;
 use super::{dump, upkeep};
 use crate::Scoped;
@@ -31,10 +27,6 @@ use crate::http::error::{Problem, sentence};
 
 /// How long a record may take to become durable.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the progress of a snapshot is read.
-const SNAPSHOT_POLL: Duration = Duration::from_millis(250);
-/// How long a snapshot may go without progress, as that of a blocked mirror does.
-const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(3_600);
 
 /// The first step of a backup.
 pub const OPENING: &str = "opening the repository";
@@ -47,7 +39,7 @@ pub struct Jobs {
     /// By stored name. A volume has one backup at a time.
     turns: Mutex<BTreeMap<String, Weak<Turn<()>>>>,
     /// These also bound the work of all namespaces together.
-    writers: Pool,
+    pub(super) writers: Pool,
     pub(super) readers: Pool,
     /// Notified when a requested backup has ended its turn.
     pub(super) ended: Arc<Notify>,
@@ -96,8 +88,40 @@ pub async fn run_requested(scoped: &Scoped, stored: &str, progress: &Progress) -
             admitted.await
         }
     };
-    let result = async { attempt(scoped, &find(scoped, stored).await?, true, progress).await? }.await;
+    let result = async { attempt(scoped, &find(scoped, stored).await?, true, None, progress).await? }.await;
     drop(turn);
+    scoped.backups.ended.notify_one();
+    result
+}
+
+/// Backs up the files of several volumes from one moment, even if they have a `dump`. Returns one line for each volume,
+/// in the order of their stored names.
+pub async fn run_together(
+    scoped: &Scoped,
+    stored: &BTreeSet<String>,
+    progress: &Progress,
+) -> Result<Vec<VolumeBackupLine>, Problem> {
+    let mut turns = Vec::new();
+    for name in stored {
+        turns.push(scoped.backups.turn_of(name).lock_owned().await);
+    }
+    let _permit = scoped.backups.writers.take(scoped.namespace()).await;
+    let result = async {
+        let mut jobs = Vec::new();
+        for name in stored {
+            let mut job = find(scoped, name).await?;
+            job.dump.clear();
+            jobs.push(job);
+        }
+        let volumes: Vec<_> = jobs.iter().map(|job| job.volume.clone()).collect();
+        let mut lines = Vec::new();
+        for (job, source) in jobs.iter().zip(source::take(scoped, &volumes, progress).await?) {
+            lines.push(attempt(scoped, job, true, Some(source), progress).await??);
+        }
+        Ok(lines)
+    };
+    let result = result.await;
+    drop(turns);
     scoped.backups.ended.notify_one();
     result
 }
@@ -111,7 +135,7 @@ pub(super) async fn run_scheduled(scoped: &Scoped, stored: &str) -> Result<(), P
         record(scoped, &job, BackupEvent::Failed(message.into())).await?;
     } else if job.due_in_ms == 0 {
         // The record has the outcome.
-        let _ = attempt(scoped, &job, false, &watch::Sender::new(step("", 0, 0))).await?;
+        let _ = attempt(scoped, &job, false, None, &watch::Sender::new(step("", 0, 0))).await?;
     }
     Ok(())
 }
@@ -121,12 +145,13 @@ async fn attempt(
     scoped: &Scoped,
     job: &BackupJob,
     is_requested: bool,
+    source: Option<Source>,
     progress: &Progress,
 ) -> Result<Result<VolumeBackupLine, Problem>, Problem> {
     let is_retry = job.is_retry && !is_requested;
     record(scoped, job, BackupEvent::Started { to: job.target.to_string(), is_retry }).await?;
     let result = tokio::select! {
-        result = back_up(scoped, job, is_requested, progress) => result,
+        result = back_up(scoped, job, is_requested, source, progress) => result,
         () = scoped.closing.cancelled() => return Err(Problem::going_down()),
     };
     let (saved, Verdict { checked, warning }) = match result {
@@ -150,11 +175,13 @@ async fn attempt(
     Ok(Ok(VolumeBackupLine::Saved { id, repository, bytes, added_bytes, warning }))
 }
 
-/// Stores a backup and checks the repository. Only a scheduled backup then applies the retention.
+/// Stores a backup and checks the repository. Only a scheduled backup then applies the retention. Without a `source`, it
+/// takes its own snapshot.
 async fn back_up(
     scoped: &Scoped,
     job: &BackupJob,
     is_requested: bool,
+    source: Option<Source>,
     progress: &Progress,
 ) -> Result<(Saved, Verdict), Problem> {
     progress.send_replace(step(OPENING, 0, 0));
@@ -183,8 +210,11 @@ async fn back_up(
     let saved = if job.dump.is_empty() {
         // A snapshot pauses the volume's tasks, so it follows the check of the target. Only a new task can mount it.
         drop(restic);
-        let (data, snapshot) = take_snapshot(scoped, job, progress).await?;
-        restic = plan.start(scoped, Some(&data), snapshot).await?;
+        let Source { data, snapshot } = match source {
+            Some(source) => source,
+            None => source::take_one(scoped, &job.volume, progress).await?,
+        };
+        restic = plan.start(scoped, Some(Data::ReadOnly(&data)), snapshot).await?;
         let saved = restic.back_up(BackupTask::DATA, &tag, |done| {
             progress.send_replace(step("saving the files", done.bytes, done.total_bytes));
         });
@@ -230,40 +260,6 @@ async fn is_absent(repository: &Target) -> bool {
 fn vanished(repository: &Target) -> Problem {
     let problem = Problem::new(ErrorCode::NotFound, format!("{repository} had a repository, and has none now"));
     problem.hint("mount it or put it back; if its backups are lost for good, create a new one with `restic init`")
-}
-
-/// Returns the directory with the volume's files, and the snapshot that holds them. An unused volume needs none.
-async fn take_snapshot(
-    scoped: &Scoped,
-    job: &BackupJob,
-    progress: &Progress,
-) -> Result<(PathBuf, Option<OpenSnapshot>), Problem> {
-    let unsupported = || Problem::new(ErrorCode::NotSupported, "this peer cannot take snapshots");
-    let failed = |error: io::Error| Problem::new(ErrorCode::Conflict, format!("cannot take a snapshot: {error}"));
-    let (snapshots, copied) = (scoped.snapshots.as_ref().ok_or_else(unsupported)?, Arc::new(Copied::default()));
-    let (unused, id, data) = (snapshots.clone(), job.volume.id, scoped.data.clone());
-    let empty = on_thread(move || match unused.is_unused(id) && !VolumeStore::open(&data)?.is_missing(id) {
-        true => backup_source::empty(&data).map(Some),
-        false => Ok(None),
-    });
-    if let Some(empty) = empty.await.map_err(failed)? {
-        return Ok((empty, None));
-    }
-    let mut taking = std::pin::pin!(snapshots.take_for_backup(&job.volume, copied.clone()));
-    let mut advanced = (0, Instant::now());
-    loop {
-        let (bytes, total_bytes) = copied.read();
-        if bytes != advanced.0 {
-            advanced = (bytes, Instant::now());
-        } else if advanced.1.elapsed() > SNAPSHOT_STALL_MAX {
-            return Err(failed(io::Error::other("it has made no progress for an hour; see `rialto volume ls`")));
-        }
-        progress.send_replace(step("taking a snapshot", bytes, total_bytes));
-        tokio::select! {
-            taken = &mut taking => return taken.map(|snapshot| (snapshot.data(), Some(snapshot))).map_err(failed),
-            () = sleep(SNAPSHOT_POLL) => {}
-        }
-    }
 }
 
 async fn record(scoped: &Scoped, job: &BackupJob, event: BackupEvent) -> Result<(), Problem> {

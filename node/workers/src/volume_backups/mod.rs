@@ -2,8 +2,11 @@
 //!
 //! - `schedule`: starts the backups that are due on this machine.
 //! - `job`: takes one backup and records its outcome.
+//! - `source`: takes the snapshots that backups read.
 //! - `dump`: stores the output of a command.
 //! - `read`: lists the backups of a volume and reads one, on any machine.
+//! - `staging`: reads a backup through a directory, which is faster.
+//! - `manifests`: the repository with the revisions of a whole app.
 //! - `choice`: finds the backup that an ID or `latest` stands for.
 //! - `task`: starts the task in which restic runs.
 //! - `upkeep`: checks a repository after a backup, and deletes old backups.
@@ -11,8 +14,11 @@
 pub(crate) mod choice;
 mod dump;
 pub mod job;
+pub mod manifests;
 pub mod read;
 mod schedule;
+mod source;
+mod staging;
 mod task;
 pub(crate) mod upkeep;
 

@@ -1,8 +1,11 @@
 //! Lists the backups of a volume and reads one. The volume need not exist, and its machine may be down.
 
+use std::sync::Arc;
+
 use rialto_node_backups::restic::{Cause, Download, Inventory, Restic, VolumeArchive};
 use rialto_node_base::background;
-use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame};
+use rialto_node_task::backup_source::Scratch;
+use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame, Open};
 use rialto_protocol::api::{ErrorCode, VolumeBackupRow, VolumeBackups};
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::base::time::rfc3339;
@@ -15,12 +18,13 @@ use rialto_protocol::view::BackupSource;
 use tokio::io::duplex;
 
 use super::choice::{Chosen, choose, is_dump};
-use super::dump;
-use super::task::{Plan, credentials};
+use super::task::{Data, Plan, credentials};
+use super::{dump, staging};
 use crate::Scoped;
 use crate::http::error::{Problem, sentence};
 use crate::http::forward::Duplex;
 use crate::session_client::SessionClient;
+use crate::system_task::new_change;
 
 /// The size of the marker that ends a tar archive.
 const END_BYTES: usize = 1_024;
@@ -32,6 +36,22 @@ pub struct Opened {
     lineage: Lineage,
     /// The machine of that task.
     machine: String,
+    staging: Option<Staging>,
+}
+
+/// A directory of this machine that restic's task can fill.
+struct Staging {
+    scoped: Scoped,
+    scratch: Arc<Scratch>,
+}
+
+/// What a repository is opened for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// A listing or a dump.
+    Stream,
+    /// The files of a volume on this machine.
+    Restore,
 }
 
 impl Opened {
@@ -39,6 +59,7 @@ impl Opened {
     pub async fn new(
         scoped: &Scoped,
         name: &str,
+        purpose: Purpose,
         admit: impl FnOnce(Option<Role>) -> Result<(), Problem>,
     ) -> Result<Self, Problem> {
         if let Some(message) = whole_name_fault(name) {
@@ -55,7 +76,10 @@ impl Opened {
                 given_up: false,
             });
             let source = view.backup_source(unqualify(&volume.name).1)?;
-            let machine = view.restic_machine((&source.target, &source.repository), source.machine.as_deref(), false);
+            // A directory may exist only on the machine that wrote to it.
+            let is_for_here = purpose == Purpose::Restore && source.repository.directory().is_none();
+            let preferred = source.machine.as_deref().filter(|_| !is_for_here);
+            let machine = view.restic_machine((&source.target, &source.repository), preferred, false);
             Some((source, view.backup_lineage(&volume.name), machine, view.volume_role(&volume), held.is_some()))
         });
         let (source, lineage, machine, role, exists) = found.await?.ok_or_else(|| {
@@ -74,25 +98,30 @@ impl Opened {
             // A misspelt name leaves no directory behind, and neither does a target that is not mounted.
             creates_directory: exists && source.last.is_none(),
         };
-        let started = plan.start(scoped, None, scoped.backups.readers.take(scoped.namespace()).await).await;
+        let permit = scoped.backups.readers.take(scoped.namespace()).await;
+        let may_stage = purpose == Purpose::Restore && plan.machine.0 == scoped.me;
+        // Without the directory, the files are streamed.
+        let scratch = may_stage.then(|| Scratch::new(&scoped.data, &new_change().hex()).ok()).flatten().map(Arc::new);
+        let started = plan.start(scoped, scratch.as_deref().map(Data::Writable), (permit, scratch.clone())).await;
         let restic = started.map_err(|problem| match exists || source.last.is_some() {
             true => problem,
             false => problem.hint(format!("the cluster knows no volume {name} and no backup of it; check the name")),
         })?;
         let machine = plan.machine.1;
-        Ok(Self { restic, source, lineage, machine })
+        let staging = scratch.map(|scratch| Staging { scoped: scoped.clone(), scratch });
+        Ok(Self { restic, source, lineage, machine, staging })
     }
 
     /// Lists the backups. A repository that should exist and does not is an error, so that its loss is noticed.
     async fn inventory(&self) -> Result<Inventory, Problem> {
-        match (self.restic.probe().await, &self.source.machine) {
+        match (self.restic.open_inventory().await, &self.source.machine) {
             (Err(error), None) if error.cause == Cause::NoRepository => Ok(Inventory::default()),
             (Err(error), Some(writer)) if error.cause == Cause::NoRepository && *writer != self.machine => {
                 let problem = Problem::new(ErrorCode::NotFound, format!("{error} for {}", self.machine));
                 Err(problem.hint(format!("{writer} stored the last backup; make that location available here")))
             }
             (Err(error), _) => Err(error.into()),
-            (Ok(()), _) => Ok(self.restic.inventory().await?),
+            (Ok(inventory), _) => Ok(inventory),
         }
     }
 }
@@ -119,29 +148,30 @@ pub async fn list(opened: Opened) -> Result<VolumeBackups, Problem> {
 /// Opens a session that yields a backup of files as the tar archive of a volume, like a copy session that reads `/`.
 /// `id` is `latest`, or the start of an ID.
 pub async fn open_backup(opened: Opened, id: &str) -> Result<Box<dyn Duplex>, Problem> {
-    let chosen = choose(opened.inventory().await?, &opened.lineage, id, false)?;
-    Ok(session(opened.restic, chosen))
+    let mut chosen = choose(opened.inventory().await?, &opened.lineage, id, false)?;
+    // Older versions of restic do not record the size. That of the last backup is then the best estimate.
+    chosen.backup.bytes = chosen.backup.bytes.or(opened.source.last.map(|(_, bytes)| bytes));
+    Ok(session(opened.restic, chosen, opened.staging))
 }
 
 /// Like [`open_backup`], for any repository.
 pub(crate) async fn read_backup(restic: Restic, lineage: &Lineage, id: &str) -> Result<Box<dyn Duplex>, Problem> {
-    restic.probe().await?;
-    let chosen = choose(restic.inventory().await?, lineage, id, false)?;
-    Ok(session(restic, chosen))
+    let chosen = choose(restic.open_inventory().await?, lineage, id, false)?;
+    Ok(session(restic, chosen, None))
 }
 
 /// Like [`open_backup`], for the output of a `dump` command.
 pub async fn open_dump(opened: Opened, id: &str) -> Result<Box<dyn Duplex>, Problem> {
     let chosen = choose(opened.inventory().await?, &opened.lineage, id, true)?;
-    Ok(session(opened.restic, chosen))
+    Ok(session(opened.restic, chosen, None))
 }
 
 /// Serves a backup to a client that has yet to send its first frame. restic ends once the client has gone.
-fn session(restic: Restic, chosen: Chosen) -> Box<dyn Duplex> {
+fn session(restic: Restic, chosen: Chosen, staging: Option<Staging>) -> Box<dyn Duplex> {
     let (outer, inner) = duplex(2 * FRAME_BYTES_MAX);
     background::spawn(async move {
         let mut client = SessionClient::new(Box::new(inner));
-        let last = match send(&restic, &chosen, &mut client).await {
+        let last = match send(&restic, &chosen, staging.as_ref(), &mut client).await {
             Ok(()) => Frame::Ended(0),
             Err(problem) => Frame::Failed(Failed { code: problem.body().code, message: sentence(&problem) }),
         };
@@ -152,12 +182,32 @@ fn session(restic: Restic, chosen: Chosen) -> Box<dyn Duplex> {
     Box::new(outer)
 }
 
-async fn send(restic: &Restic, chosen: &Chosen, client: &mut SessionClient) -> Result<(), Problem> {
+async fn send(
+    restic: &Restic,
+    chosen: &Chosen,
+    staging: Option<&Staging>,
+    client: &mut SessionClient,
+) -> Result<(), Problem> {
     let backup = &chosen.backup;
     client.receive().await?;
     let reading = format!("reading backup {} of {}", backup.short_id(), rfc3339(backup.at));
     for note in [&reading].into_iter().chain(&chosen.warning) {
         client.send(&Frame::ErrorOutput(format!("{note}\n").into_bytes())).await?;
+    }
+    if let Some(Staging { scoped, scratch }) = staging {
+        let filled = tokio::select! {
+            filled = staging::fill(restic, backup, backup.bytes.unwrap_or(0), scratch) => filled,
+            // The client sends nothing more until it leaves.
+            Err(problem) = client.receive() => return Err(problem),
+        };
+        match filled {
+            Ok(()) => return send_directory(scoped, scratch, client).await,
+            Err(error) if error.cause == Cause::Damaged => return Err(error.into()),
+            Err(error) => {
+                let note = format!("note: restic reads one file after another, which can be slow: {error}\n");
+                client.send(&Frame::ErrorOutput(note.into_bytes())).await?;
+            }
+        }
     }
     let end = if is_dump(backup) {
         stream(restic.download(backup, &format!("/{}", dump::FILE)).await?, None, client).await?
@@ -169,6 +219,20 @@ async fn send(restic: &Restic, chosen: &Chosen, client: &mut SessionClient) -> R
         end
     };
     client.send(&Frame::Output(end)).await
+}
+
+async fn send_directory(scoped: &Scoped, scratch: &Scratch, client: &mut SessionClient) -> Result<(), Problem> {
+    let unreadable = |why: String| Problem::new(ErrorCode::Internal, format!("cannot read the temporary copy: {why}"));
+    let session = scoped.host()?.read_directory(scratch.root()).map_err(|error| unreadable(error.to_string()))?;
+    let mut directory = SessionClient::new(session);
+    directory.send(&Frame::Open(Open::Read { path: "/".into() })).await?;
+    loop {
+        match directory.receive().await? {
+            Frame::Ended(0) => return Ok(()),
+            Frame::Ended(code) => return Err(unreadable(format!("its reader exited with code {code}"))),
+            frame => client.send(&frame).await?,
+        }
+    }
 }
 
 /// Sends all but the last bytes, and returns those. restic ends an archive properly even after an error, so its end

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rialto_node_backups::restic::{BoxFuture, Credentials, Error, Event, Process, Restic, Runner, Target};
 use rialto_node_base::background;
-use rialto_node_task::backup_source::OfferedSource;
+use rialto_node_task::backup_source::{OfferedSource, Scratch};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{Exec, FRAME_BYTES_MAX, Frame, Open};
 use rialto_protocol::base::ids::PeerId;
@@ -53,21 +53,28 @@ pub struct Plan<'a> {
     pub creates_directory: bool,
 }
 
+/// A directory of this machine that a task sees as [`BackupTask::DATA`].
+pub enum Data<'a> {
+    ReadOnly(&'a Path),
+    Writable(&'a Scratch),
+}
+
 impl Plan<'_> {
-    /// Starts a task that ends when the result is dropped. It sees `source` as [`BackupTask::DATA`]. `held` is dropped
-    /// after the task has ended.
+    /// Starts a task that ends when the result is dropped. `held` is dropped after the task has ended.
     pub async fn start(
         &self,
         scoped: &Scoped,
-        source: Option<&Path>,
+        data: Option<Data<'_>>,
         held: impl Any + Send + Sync,
     ) -> Result<Restic, Problem> {
         let (peer, machine) = &self.machine;
         let kind = if self.read_only { SystemKind::BackupReader } else { SystemKind::BackupWriter };
         let mut task = SystemTask::new(scoped, kind).await?;
-        let offer =
-            source.map(|source| OfferedSource::new(&scoped.data, scoped.namespace(), &task.app, source)).transpose();
-        let offer = offer.map_err(|error| self.failure(ErrorCode::Internal, &error.to_string()))?;
+        let offer = data.map(|data| match data {
+            Data::ReadOnly(source) => OfferedSource::new(&scoped.data, scoped.namespace(), &task.app, source),
+            Data::Writable(scratch) => scratch.offer(&scoped.data, scoped.namespace(), &task.app),
+        });
+        let offer = offer.transpose().map_err(|error| self.failure(ErrorCode::Internal, &error.to_string()))?;
         let bind = self.repository.directory().map(|path| Bind {
             host: path.into(),
             path: String::new(),

@@ -99,6 +99,7 @@ impl Supervisor {
         crate::daemon::shipped::mount(&self.images, spec, &dir, &mut mounted)?;
         mounted.extend(Caches::at(&self.config.data).mount(spec, &image)?);
         mounted.extend(rialto_node_task::backup_source::mount(&self.config.data, spec));
+        mounted.extend(rialto_node_task::backup_source::scratch_mounts(&self.config.data, spec));
         let units = self.units_for(claim, spec)?;
         let (files, variables) = devices::files(&self.config.provisions.devices, &units);
         let mut plan = Plan { mounts: mounted, units, step_images, ..self.plan(claim, spec, image) };

@@ -16,7 +16,7 @@ use super::{next_turn, record, report};
 use crate::http::error::{Problem, sentence};
 use crate::http::forward::Duplex;
 use crate::volume_backups::choice::LATEST;
-use crate::volume_backups::read::{Opened, open_backup, read_backup};
+use crate::volume_backups::read::{Opened, Purpose, open_backup, read_backup};
 use crate::{Context, Scoped};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
@@ -65,7 +65,7 @@ async fn recover(context: &Arc<Context>, turn: RecoveryTurn) -> Result<(), Probl
 
 async fn open(scoped: &Scoped, turn: &RecoveryTurn) -> Result<Box<dyn Duplex>, Problem> {
     if !turn.is_on_host {
-        return open_backup(Opened::new(scoped, &turn.plan.name, |_| Ok(())).await?, LATEST).await;
+        return open_backup(Opened::new(scoped, &turn.plan.name, Purpose::Restore, |_| Ok(())).await?, LATEST).await;
     }
     let secret = scoped.secrets.read(qualify(scoped.namespace(), &turn.secret)).await?;
     let secret = secret.ok_or_else(|| Problem::not_found(format!("the backup's secret {}", turn.secret)))?;

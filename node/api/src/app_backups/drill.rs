@@ -1,0 +1,300 @@
+//! Runs a drill: it restores an app's backups into an isolated copy, checks that copy, and removes it.
+//!
+//! The copy's spec has a mark, and is removed last. The worker of drills therefore finds whatever a crash leaves.
+
+use std::time::Duration;
+
+use axum::response::Response;
+use rialto_node_workers::drills::report;
+use rialto_node_workers::system_task::new_change;
+use rialto_protocol::api::{ErrorCode, listed};
+use rialto_protocol::model::drill::{DrillMark, TIMEOUT_MS_MAX, command_fault};
+use rialto_protocol::model::format::amount;
+use rialto_protocol::model::namespace::{cli_for, qualify};
+use rialto_protocol::model::resources::DISK_BYTES;
+use rialto_protocol::model::{AppSpec, Mode};
+use rialto_recovery::api::{BackupPlace, DrillBody, RecoveryLine, Source, VOLUMES};
+use rialto_recovery::copy::{PREFIX, isolate, volume_of_copy};
+use rialto_recovery::readiness::timeout_ms;
+use tokio::time::{Instant, sleep};
+
+use super::plan::{Plan, check_deploy, present_app};
+use super::probe::Probe;
+use super::steps::{self, conflict};
+use super::{Audience, prefixed, require_upgraded_members, respond, scoped};
+use crate::apps::admission::{Secrets, until_not_busy};
+use crate::apps::placement_error;
+use crate::apps::validate::check_app_name;
+use crate::http::error::{Problem, sentence};
+use crate::http::extract::{Json, NoOptions, Options, Segment};
+use crate::{Shared, volumes};
+
+/// The author of the changes that no user has asked for. No user's name contains a space.
+pub const AUTHOR: &str = "drill service";
+/// The maximum length of the error in a report, in characters.
+const ERROR_CHARS_MAX: usize = 1_000;
+/// How long the tasks of a copy may keep its volumes in use, and the interval between attempts to remove those.
+const REMOVAL_TIME: Duration = Duration::from_secs(120);
+const REMOVAL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long an abandoned restore may take to end. It could record its volume meanwhile.
+const ABANDON_TIME: Duration = Duration::from_secs(3);
+
+/// `POST /v1/apps/{app}/drill`.
+pub async fn start(
+    api: Shared,
+    Segment(app): Segment,
+    _: Options<NoOptions>,
+    Json(mut body): Json<DrillBody>,
+) -> Result<Response, Problem> {
+    check_app_name(&app)?;
+    let asked = app.clone();
+    let (spec, status) = api.read(move |view| (present_app(view, &asked), view.drill_status(&asked))).await?;
+    let source = check_request(&spec?, &mut body)?;
+    let running = |machine: &str| conflict(format!("a drill of {app} is already running on {machine}"));
+    let turn = api.context.drills.turn_of(api.namespace(), &app).ok_or_else(|| running(&api.machine))?;
+    if let Some(machine) = status.and_then(|status| status.running_on).filter(|machine| *machine != api.machine) {
+        return Err(running(&machine));
+    }
+    require_upgraded_members(&api, "a drill").await?;
+    respond(&api, |api, audience| async move {
+        let _turn = turn;
+        // A wrong ID is no failed drill.
+        let plan = Plan::new(&api, &app, source, None, BackupPlace::default()).await?;
+        let outcome = run(&api, &app, Ok(plan), &body, &audience).await?;
+        let took_ms = outcome.map_err(|problem| prefixed(&format!("the drill of {app} failed"), problem))?;
+        Ok(RecoveryLine::Passed { took_ms })
+    })
+}
+
+/// Checks a request, and fills in the service of its command.
+fn check_request(spec: &AppSpec, body: &mut DrillBody) -> Result<Source, Problem> {
+    let invalid = |place: &str, message: String| Err(Problem::invalid(message).at(place));
+    if let Some(message) = command_fault(&body.command) {
+        return invalid("command", message);
+    }
+    if body.timeout_ms.is_some_and(|ms| !(1..=TIMEOUT_MS_MAX).contains(&ms)) {
+        return invalid("timeout_ms", "the timeout must be above 0 and at most a day".into());
+    }
+    let lasting: Vec<&String> = spec.services.iter().filter(|(_, one)| !one.is_batch()).map(|(name, _)| name).collect();
+    let choices = || listed(lasting.iter().map(ToString::to_string));
+    match (&body.service, &lasting[..]) {
+        (Some(_), _) if body.command.is_empty() => return invalid("service", "a service needs a command".into()),
+        (Some(service), _) if !lasting.contains(&service) => {
+            return invalid("service", format!("the command needs a service that keeps running: {}", choices()));
+        }
+        (None, [only]) => body.service = Some(only.to_string()),
+        (None, _) if !body.command.is_empty() => {
+            return invalid("service", format!("name the service of the command as APP.SERVICE: {}", choices()));
+        }
+        _ => {}
+    }
+    match Source::parse(body.from.as_deref().unwrap_or(VOLUMES)) {
+        Ok(Source::Snapshots(_)) => invalid("from", "a drill reads backups, not snapshots".into()),
+        parsed => parsed.or_else(|message| invalid("from", message)),
+    }
+}
+
+/// Runs a scheduled drill. The caller has the app's turn. It fails only if it reports nothing.
+pub async fn run_scheduled(api: &Shared, app: &str) -> Result<(), Problem> {
+    let plan = Plan::new(api, app, Source::Volumes, None, BackupPlace::default()).await;
+    // The report has the outcome.
+    let _ = Box::pin(run(api, app, plan, &DrillBody::default(), &Audience::default())).await?;
+    Ok(())
+}
+
+/// Runs a drill between its two reports. The outer error is that of a report, and the inner one that of the drill.
+async fn run(
+    api: &Shared,
+    app: &str,
+    plan: Result<Plan, Problem>,
+    body: &DrillBody,
+    audience: &Audience,
+) -> Result<Result<u64, Problem>, Problem> {
+    let copy = format!("{PREFIX}{}", &new_change().hex()[20..]);
+    let _turn = api.context.drills.turn_of(api.namespace(), &copy);
+    let began = api.read(|view| view.cluster_time()).await?;
+    let scoped = scoped(api);
+    report(&scoped, app, |report| report.running_since = Some(began)).await?;
+    let rehearsal = async { rehearse(api, app, &copy, plan?, body, audience).await };
+    let outcome = tokio::select! {
+        outcome = Box::pin(rehearsal) => Some(outcome),
+        () = audience.left() => None,
+    };
+    if api.closing.is_cancelled() {
+        return Err(Problem::going_down());
+    }
+    if outcome.is_none() {
+        sleep(ABANDON_TIME).await;
+    }
+    // The caller's token may have ended meanwhile.
+    let daemon = Shared::of_daemon(api.api.clone(), api.namespace(), AUTHOR);
+    if let Err(problem) = remove_copy(&daemon, &copy).await {
+        audience.note(format!("warning: the copy {copy} stays until it can be removed: {}", sentence(&problem))).await;
+    }
+    let reported = report(&scoped, app, |report| {
+        report.running_since = None;
+        match &outcome {
+            Some(Ok(took_ms)) => report.passed = Some((began, *took_ms)),
+            Some(Err(problem)) => report.failed = Some((began, one_line(&sentence(problem)))),
+            None => {}
+        }
+    });
+    reported.await?;
+    Ok(outcome.unwrap_or_else(|| Err(conflict("its client has disconnected".into()))))
+}
+
+fn one_line(text: &str) -> String {
+    text.chars().take(ERROR_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+/// Restores and checks the copy. Returns the time until it was healthy, in ms.
+async fn rehearse(
+    api: &Shared,
+    app: &str,
+    copy: &str,
+    plan: Plan,
+    body: &DrillBody,
+    audience: &Audience,
+) -> Result<u64, Problem> {
+    let began = Instant::now();
+    let namespace = api.namespace().to_string();
+    let priority = api.read(move |view| view.namespace(&namespace).map_or(0, |one| one.policy.priorities.0)).await?;
+    let isolated = isolate(&plan.spec, &DrillMark::new(app, api.me), priority);
+    if isolated.spec.services.values().all(|service| service.replicas == 0) {
+        return Err(conflict("the app has only scheduled services, so nothing would run".into()));
+    }
+    let loads = loads(app, &plan)?;
+    audience.note(format!("restoring {} as {copy}", plan.summary)).await;
+    let lacks = (!isolated.omitted.is_empty()).then(|| format!("the copy lacks {}", listed(isolated.omitted.clone())));
+    if let Some(lacks) = &lacks {
+        audience.note(format!("note: {lacks}")).await;
+    }
+    // A restore would keep the present values too.
+    let values =
+        plan.secrets(api, app).await?.into_iter().filter_map(|one| Some((one.name, one.present.or(one.saved)?)));
+    let mut secrets: Secrets = values.map(|(name, value)| (format!("{copy}/{name}"), value)).collect();
+    let mounted = rialto_recovery::manifest::own_secrets(&isolated.spec);
+    secrets.retain(|(name, _)| mounted.iter().any(|own| *name == format!("{copy}/{own}")));
+    check_deploy(api, copy, &isolated.spec, &secrets).await?;
+    let mut running = isolated.spec.clone();
+    running.services.retain(|_, service| service.replicas > 0);
+    api.read(move |view| placement_error(view, &running)).await?.map_or(Ok(()), Err)?;
+    steps::deploy(api, copy, &rialto_recovery::stopped(&isolated.spec), secrets).await?;
+    restore_volumes(api, app, copy, &plan, audience).await?;
+    steps::deploy(api, copy, &isolated.spec, Secrets::new()).await?;
+    let timeout = Duration::from_millis(body.timeout_ms.unwrap_or_else(|| timeout_ms(&plan.spec)));
+    let probe = Probe { api, copy, spec: &isolated.spec, timeout, audience };
+    let checked = async {
+        for (volume, service, command) in loads {
+            probe.until_healthy(Some(service)).await?;
+            probe.load(service, command, volume).await?;
+        }
+        let took = probe.until_healthy(None).await?.saturating_duration_since(began);
+        for (service, command) in commands(&plan.spec, body) {
+            probe.run(service, command).await?;
+        }
+        Ok(u64::try_from(took.as_millis()).unwrap_or(u64::MAX))
+    };
+    checked.await.map_err(|problem: Problem| {
+        let logs = format!("see `{} logs {copy}`", cli_for(api.namespace()));
+        Problem::new(problem.body().code, sentence(&problem))
+            .hint(lacks.map_or(logs.clone(), |lacks| format!("{lacks}; {logs}")))
+    })
+}
+
+/// For each volume with a dump, the service and the command that load it.
+fn loads<'a>(app: &str, plan: &'a Plan) -> Result<Vec<(&'a str, &'a str, &'a [String])>, Problem> {
+    let load = |volume: &'a String| {
+        let mounts = |service: &String| {
+            let names = plan.spec.services[service].container.mounts.volumes.iter().filter_map(|one| one.name.as_ref());
+            names.clone().any(|name| name.of(app) == *volume)
+        };
+        let found = plan.spec.drill_policies().find(|(service, policy)| !policy.load.is_empty() && mounts(service));
+        found.map(|(service, policy)| (volume.as_str(), service.as_str(), &policy.load[..])).ok_or_else(|| {
+            let problem = conflict(format!("the newest backup of volume {volume} is a dump"));
+            problem.hint("set x-rialto.drill.load on its service to a command that reads the dump")
+        })
+    };
+    plan.dumps.iter().map(load).collect()
+}
+
+/// The commands that must succeed, each with its service.
+fn commands<'a>(spec: &'a AppSpec, body: &'a DrillBody) -> Vec<(&'a str, &'a [String])> {
+    match &body.service {
+        Some(service) if !body.command.is_empty() => vec![(service, &body.command)],
+        _ => {
+            let stated = spec.drill_policies().filter(|(_, policy)| !policy.command.is_empty());
+            stated.map(|(service, policy)| (service.as_str(), &policy.command[..])).collect()
+        }
+    }
+}
+
+async fn restore_volumes(api: &Shared, app: &str, copy: &str, plan: &Plan, audience: &Audience) -> Result<(), Problem> {
+    let asked = app.to_string();
+    for volume in api.read(move |view| view.volumes_of_app(&asked)).await? {
+        if !plan.volumes.contains_key(&volume) && !plan.dumps.contains(&volume) {
+            audience.note(format!("warning: volume {volume} has no backup, so its copy starts empty")).await;
+        }
+    }
+    let is_global = |service: &&rialto_protocol::model::ServiceSpec| service.mode == Mode::Global;
+    let names_machines =
+        plan.spec.services.values().filter(is_global).any(|one| one.container.mounts.has_per_replica());
+    for (volume, from) in &plan.volumes {
+        let asked = volume.clone();
+        let source = api.read(move |view| view.backup_source(&asked)).await?;
+        let (machine, last) = source.map(|source| (source.machine, source.last)).unwrap_or_default();
+        // The task of a global service finds its volume only on the machine after which that is named.
+        let machine = machine.filter(|machine| names_machines && volume.contains(machine));
+        let place = steps::place(api, &volume_of_copy(volume, app, copy), machine).await?;
+        let peer = place.peer;
+        let bytes = last.map_or(0, |(_, bytes)| bytes);
+        if api.read(move |view| view.free_disk_of(&peer)).await?.is_some_and(|free| bytes > free / 2) {
+            let size = amount(DISK_BYTES, bytes);
+            return Err(conflict(format!(
+                "the {size} of {volume} would take most of the free disk of {}",
+                place.machine
+            )));
+        }
+        steps::restore_volume(api, place, (volume, from), audience).await?;
+    }
+    Ok(())
+}
+
+/// Removes a copy with its volumes and secrets. Any other app stays as it is.
+pub async fn remove_copy(api: &Shared, copy: &str) -> Result<(), Problem> {
+    let asked = copy.to_string();
+    if !api.read(move |view| view.app_spec(&asked).is_some_and(|spec| spec.drill_mark().is_some())).await? {
+        return Ok(());
+    }
+    steps::stop(api, copy).await?;
+    let began = Instant::now();
+    let own = format!("{copy}/");
+    loop {
+        let asked = copy.to_string();
+        let (claims, mut rows) = api.read(move |view| (view.claims(&asked), view.volumes())).await?;
+        rows.retain(|row| row.name.starts_with(&own) && row.state != "gone");
+        // A task that is still starting could create another volume.
+        let is_in_use = claims.iter().any(|claim| claim.reachable && !rialto_protocol::api::has_ended(&claim.row));
+        if rows.is_empty() && !is_in_use {
+            break;
+        }
+        if began.elapsed() > REMOVAL_TIME {
+            return Err(Problem::new(ErrorCode::TimedOut, "its tasks do not end, or its volumes are still in use"));
+        }
+        for row in rows.iter().filter(|_| !is_in_use) {
+            match volumes::remove_by_force(api, &row.id).await {
+                Err(problem) if !matches!(problem.body().code, ErrorCode::Denied | ErrorCode::NotFound) => {
+                    return Err(problem);
+                }
+                _ => {}
+            }
+        }
+        sleep(REMOVAL_INTERVAL).await;
+    }
+    for secret in api.read(|view| view.secrets()).await?.into_iter().filter(|secret| secret.name.starts_with(&own)) {
+        let stored = qualify(api.namespace(), &secret.name);
+        until_not_busy(|| async { Ok(api.secrets.put_as(api.caller.scope.clone(), stored.clone(), None).await?) })
+            .await?;
+    }
+    steps::remove(api, copy).await
+}

@@ -1,0 +1,214 @@
+//! Finds what a restore or a drill reads, and checks it before anything changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures::future::try_join_all;
+use rialto_node_base::background::spawn_blocking;
+use rialto_protocol::api::ErrorCode;
+use rialto_protocol::base::time::rfc3339;
+use rialto_protocol::model::AppSpec;
+use rialto_protocol::model::namespace::{cli_for, qualify};
+use rialto_protocol::model::snapshots::is_snapshot_id;
+use rialto_protocol::view::View;
+use rialto_recovery::api::{BackupPlace, LATEST, Source, VOLUMES, VOLUMES_MAX};
+use rialto_recovery::manifest::own_secrets;
+
+use super::steps::conflict;
+use super::{backup, prefixed};
+use crate::apps::admission::{Secrets, sizes};
+use crate::apps::no_such_app;
+use crate::apps::resolve::Lookups;
+use crate::http::error::Problem;
+use crate::volume_snapshots::find_snapshot;
+use crate::{Shared, volume_backups};
+
+/// The fewest digits that name a revision.
+const DIGITS_MIN: usize = 4;
+
+/// What an app gets.
+#[derive(Default)]
+pub struct Plan {
+    /// The value of `from` that selects the same data later.
+    pub from: String,
+    /// The data and the revision in words.
+    pub summary: String,
+    pub spec: AppSpec,
+    /// Whether `spec` is that of a backup or of the history, rather than the present one.
+    pub changes_revision: bool,
+    /// The values of the app's own secrets in the backup, by their names without the app.
+    secrets: BTreeMap<String, Vec<u8>>,
+    /// By volume, the ID of a backup or a snapshot, or `latest`.
+    pub volumes: BTreeMap<String, String>,
+    /// The volumes whose newest backup is a dump. They are not in `volumes`.
+    pub dumps: BTreeSet<String>,
+}
+
+/// The spec of an app that can have backups.
+pub fn present_app(view: View<'_>, app: &str) -> Result<AppSpec, Problem> {
+    let spec = view.app_spec(app).ok_or_else(|| no_such_app(app))?;
+    if spec.single_run || spec.drill_mark().is_some() {
+        return Err(Problem::invalid(format!("{app} is temporary, so it has no backups")).at("app"));
+    }
+    Ok(AppSpec::clone(&spec))
+}
+
+/// The ID of an app's newest revision.
+pub fn present_revision(view: View<'_>, app: &str) -> Option<String> {
+    view.history(app, false)?.revisions.pop().map(|row| row.revision)
+}
+
+impl Plan {
+    pub async fn new(
+        api: &Shared,
+        app: &str,
+        source: Source,
+        revision: Option<String>,
+        place: BackupPlace,
+    ) -> Result<Self, Problem> {
+        let mut plan = match source {
+            Source::Backup(_) if revision.is_some() => {
+                return Err(Problem::invalid("the backup of a whole app has its own revision").at("revision"));
+            }
+            Source::Backup(id) => Self::of_backup(api, app, &id, place).await?,
+            _ if place != BackupPlace::default() => {
+                return Err(Problem::invalid("a target applies only to the backup of a whole app").at("place"));
+            }
+            Source::Snapshots(ids) => Self::of_snapshots(api, app, ids).await?,
+            _ => {
+                let app = app.to_string();
+                api.read(move |view| Self::of_volumes(view, &app)).await??
+            }
+        };
+        if let Some(revision) = revision {
+            plan.spec = spec_at(api, app, &revision).await?;
+            plan.changes_revision = true;
+            plan.summary += &format!(", with revision {revision}");
+        }
+        // The brain keeps the addresses of existing services, and others may have those of removed ones now.
+        plan.spec.services.values_mut().for_each(|service| service.address = None);
+        Ok(plan)
+    }
+
+    async fn of_backup(api: &Shared, app: &str, id: &str, place: BackupPlace) -> Result<Self, Problem> {
+        let (backup, manifest) = backup::open(api, app, place).await?.read(id).await?;
+        let from = backup.short_id();
+        let damaged = || conflict(format!("backup {from} is damaged"));
+        if manifest.spec.single_run || manifest.spec.drill_mark().is_some() {
+            return Err(damaged());
+        }
+        let mut secrets = BTreeMap::new();
+        for (name, value) in manifest.secrets {
+            secrets.insert(name, STANDARD.decode(value).map_err(|_| damaged())?);
+        }
+        let summary = format!("backup {from} of {}, with its revision", rfc3339(backup.at));
+        let volumes = manifest.volumes;
+        Ok(Self { from, summary, spec: manifest.spec, changes_revision: true, secrets, volumes, ..Self::default() })
+    }
+
+    fn of_volumes(view: View<'_>, app: &str) -> Result<Self, Problem> {
+        let summary = "the newest backup of each volume".into();
+        let mut plan = Self { from: VOLUMES.into(), summary, spec: present_app(view, app)?, ..Self::default() };
+        for name in view.volumes_of_app(app).into_iter().filter(|name| view.gets_backups(name)) {
+            if view.backup_source(&name).is_some_and(|source| source.is_dump) {
+                plan.dumps.insert(name);
+            } else {
+                plan.volumes.insert(name, LATEST.into());
+            }
+        }
+        match plan.volumes.len() + plan.dumps.len() {
+            0 => Err(Problem::new(ErrorCode::NotFound, format!("no volume of {app} has a backup target"))),
+            1..=VOLUMES_MAX => Ok(plan),
+            _ => Err(Problem::invalid(format!("{app} has more than {VOLUMES_MAX} volumes; restore them one by one"))),
+        }
+    }
+
+    async fn of_snapshots(api: &Shared, app: &str, ids: Vec<String>) -> Result<Self, Problem> {
+        let asked = app.to_string();
+        let spec = api.read(move |view| present_app(view, &asked)).await??;
+        let mut plan = Self { from: ids.join(","), summary: "snapshots".into(), spec, ..Self::default() };
+        for id in ids {
+            let volume = find_snapshot(api, &id, None).await?.row().volume;
+            if volume.split_once('/').is_some_and(|(owner, _)| owner != app) {
+                return Err(Problem::invalid(format!("snapshot {id} is of volume {volume}, not of {app}")).at("from"));
+            }
+            if plan.volumes.insert(volume.clone(), id).is_some() {
+                return Err(Problem::invalid(format!("two of the snapshots are of volume {volume}")).at("from"));
+            }
+        }
+        Ok(plan)
+    }
+
+    /// The app's own secrets, by their names without the app. Each has its present value and that of the backup.
+    pub async fn secrets(&self, api: &Shared, app: &str) -> Result<Vec<SecretValues>, Problem> {
+        let mut all = Vec::new();
+        for name in own_secrets(&self.spec) {
+            let present = api.secrets.read(qualify(api.namespace(), &format!("{app}/{name}"))).await?;
+            all.push(SecretValues { saved: self.secrets.get(&name).cloned(), name, present });
+        }
+        Ok(all)
+    }
+
+    /// Fails unless the repository of each volume has its backup.
+    pub async fn check_backups(&self, api: &Shared) -> Result<(), Problem> {
+        let backups = self.volumes.iter().filter(|(_, id)| !is_snapshot_id(id));
+        try_join_all(backups.map(|(volume, id)| check_backup(api, volume, id))).await.map(drop)
+    }
+}
+
+/// One secret of an app.
+pub struct SecretValues {
+    pub name: String,
+    pub present: Option<Vec<u8>>,
+    pub saved: Option<Vec<u8>>,
+}
+
+async fn check_backup(api: &Shared, volume: &str, id: &str) -> Result<(), Problem> {
+    let listed = volume_backups::listing(api, volume).await;
+    let listed = listed.map_err(|problem| prefixed(&format!("cannot list the backups of volume {volume}"), problem))?;
+    if listed.backups.iter().any(|backup| id == LATEST || backup.id == id) {
+        return Ok(());
+    }
+    let message = match listed.warning {
+        Some(gap) => format!("volume {volume} lacks its backup: {gap}"),
+        None if id == LATEST => format!("volume {volume} has no backup yet"),
+        None => format!("the backup {id} of volume {volume} is gone, probably because of its retention"),
+    };
+    Err(Problem::new(ErrorCode::NotFound, message))
+}
+
+/// Fails if a deploy of this spec would be refused, or lacks an image or shipped content.
+pub async fn check_deploy(api: &Shared, app: &str, spec: &AppSpec, secrets: &Secrets) -> Result<(), Problem> {
+    api.check_deploy(app, spec, sizes(secrets), Vec::new()).await?;
+    api.check_images(app, spec, Lookups::new()).await?;
+    let mounts = spec.services.values().flat_map(|service| &service.container.mounts.shipped);
+    let shipped: Vec<(String, String)> = mounts.map(|mount| (mount.image(app), mount.source.clone())).collect();
+    match api.read(move |view| shipped.into_iter().find(|(image, _)| !view.has_image(image))).await? {
+        Some((_, path)) => Err(conflict(format!("no machine has the content of {path} of that revision any more"))
+            .hint("deploy the app from its files, and then restore each volume")),
+        None => Ok(()),
+    }
+}
+
+/// The spec of the revision whose ID ends with `digits`.
+async fn spec_at(api: &Shared, app: &str, digits: &str) -> Result<AppSpec, Problem> {
+    let hint = format!("choose one from `{} history {app}`", cli_for(api.namespace()));
+    let missing = Problem::not_found(format!("revision {}", digits.escape_default())).at("revision").hint(hint);
+    let asked = (app.to_string(), digits.to_ascii_lowercase());
+    let stored = api.read(move |view| {
+        let (app, digits) = asked;
+        let mut rows = view.history(&app, true)?.revisions;
+        rows.retain(|row| digits.len() >= DIGITS_MIN && row.revision.ends_with(&digits));
+        let [only] = &rows[..] else { return None };
+        view.stored_revision(&app, &only.revision)
+    });
+    let stored = stored.await?.ok_or(missing)?;
+    let permit = api.pools.histories.take(api.namespace()).await;
+    let specs = spawn_blocking(move || {
+        let _permit = permit;
+        stored.specs()
+    });
+    let spec = specs.await.ok().flatten().map(|(_, after)| after).filter(|spec| !spec.services.is_empty());
+    spec.ok_or_else(|| conflict("this peer cannot read the revision".into()))
+}
