@@ -5,6 +5,7 @@
 //! `reference` generates the reference page. The other submodules each define a family of commands.
 
 mod addresses;
+mod app_backups;
 mod apps;
 mod audit;
 mod backup;
@@ -45,6 +46,7 @@ use rialto_protocol::compose;
 
 use crate::human;
 pub use addresses::Address;
+pub use app_backups::{BackupPlace, Drill, RestoreApp};
 pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Start, Until, Wait};
 pub use audit::{Audit, AuditCommand};
 pub use backup::{Backup, Backups, EnableBackups};

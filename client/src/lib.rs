@@ -16,6 +16,7 @@
 //! ```
 
 mod addresses;
+mod app_backups;
 mod audit;
 mod backup;
 mod calls;

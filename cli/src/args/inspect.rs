@@ -2,9 +2,9 @@
 
 use clap::{Args as Group, Subcommand, ValueEnum};
 
-/// List apps.
+/// List, back up and restore apps.
 #[derive(Debug, Subcommand)]
-#[command(visible_alias = "apps", after_help = "Example:\n  rialto app ls")]
+#[command(visible_alias = "apps", after_help = "Examples:\n  rialto app ls\n  rialto app backup shop")]
 pub enum App {
     /// List apps with their services and task counts.
     #[command(visible_alias = "list", after_help = "Examples:\n  rialto app ls\n  rialto app ls --all -o json")]
@@ -13,6 +13,39 @@ pub enum App {
         #[arg(short, long)]
         all: bool,
     },
+    /// Back up an app's revision, its own secrets and its volumes, and print the backup's ID.
+    ///
+    /// The volumes on one machine show the same moment. Their tasks pause briefly for that.
+    #[command(after_help = "Example:\n  rialto app backup shop")]
+    Backup {
+        /// App to back up.
+        #[arg(value_name = "APP")]
+        app: String,
+    },
+    /// List the backups of a whole app.
+    #[command(after_help = "Example:\n  rialto app backups shop")]
+    Backups {
+        /// App whose backups to list. It need not exist.
+        #[arg(value_name = "APP")]
+        app: String,
+        #[command(flatten)]
+        place: super::BackupPlace,
+    },
+    /// Stop an app, restore its volumes and its revision, and start it.
+    ///
+    /// The replaced data stays for 24 hours, and the command prints how to get it back.
+    #[command(after_help = "\
+Examples:
+  rialto app restore shop                   # the newest backup of the whole app
+  rialto app restore shop --from 4f2a91c3 --dry-run
+  rialto app restore shop --from volumes    # each volume's newest backup, with the present revision")]
+    Restore(super::RestoreApp),
+    /// Prove that an app's backups restore, in an isolated copy that is removed afterwards.
+    #[command(after_help = "\
+Examples:
+  rialto app drill shop
+  rialto app drill shop.db -- psql -U postgres -c 'select count(*) from orders'")]
+    Drill(super::Drill),
 }
 
 /// Print the details of apps, services, tasks, machines, images or volumes as JSON.

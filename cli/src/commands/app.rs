@@ -1,4 +1,4 @@
-//! `rialto app`: lists apps.
+//! `rialto app`: lists apps, and passes the other subcommands on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,6 +6,7 @@ use rialto_client::Client;
 use rialto_protocol::api::{SLEEPING, has_ended, present};
 use serde::Serialize;
 
+use super::app_backups;
 use crate::args::App;
 use crate::exit::Failure;
 use crate::output::{Output, report};
@@ -28,7 +29,17 @@ struct Row<'a> {
     sleeping: BTreeSet<&'a str>,
 }
 
-pub async fn app(client: &Client, out: Output, App::Ls { all }: App) -> Result<(), Failure> {
+pub async fn app(client: &Client, out: Output, command: App) -> Result<(), Failure> {
+    match command {
+        App::Ls { all } => list(client, out, all).await,
+        App::Backup { app } => app_backups::back_up(client, out, &app).await,
+        App::Backups { app, place } => app_backups::list(client, out, &app, place).await,
+        App::Restore(restore) => app_backups::restore(client, out, restore).await,
+        App::Drill(drill) => app_backups::drill(client, out, drill).await,
+    }
+}
+
+async fn list(client: &Client, out: Output, all: bool) -> Result<(), Failure> {
     let (apps, tasks) = tokio::try_join!(client.app_list(), client.tasks(None, false))?;
     let mut counts: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     for task in present(&tasks.data.tasks).into_values().filter(|task| !has_ended(task) && !task.lost) {

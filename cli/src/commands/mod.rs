@@ -11,6 +11,7 @@
 mod address;
 mod advise;
 mod app;
+mod app_backups;
 mod audit;
 mod backup;
 mod backups;

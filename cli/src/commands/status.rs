@@ -14,7 +14,7 @@ use crate::exit::Failure;
 use crate::output::Output;
 use crate::table;
 
-/// The most backups of volumes that are listed.
+/// The most backups of volumes that are listed, and the most drills.
 const BACKUPS_MAX: usize = 20;
 /// The most risks of the standing forecast that are listed.
 const RISKS_MAX: usize = 10;
@@ -67,6 +67,10 @@ fn shown(answer: &Envelope<TypedStatus>, forecast: Option<&StandingForecast>) ->
     if backups.len() > BACKUPS_MAX {
         pairs.push(("backup", format!("{} more volumes; see `rialto volume ls`", backups.len() - BACKUPS_MAX)));
     }
+    pairs.extend(answer.data.drills.iter().take(BACKUPS_MAX).map(|drill| {
+        let namespace = if drill.namespace == NAMESPACE { String::new() } else { format!(" in {}", drill.namespace) };
+        ("drill", format!("{}{namespace}: {}", drill.app, super::app_backups::summary(drill)))
+    }));
     // The warning about held replacements has its own label.
     pairs.extend(status.warnings.iter().enumerate().map(|(index, warning)| match hold {
         Some(hold) if hold.index == index => ("holding back", hold.detail.clone()),

@@ -18,6 +18,10 @@ const SCRUB_STALL: Duration = Duration::from_secs(3600);
 
 pub async fn promote(client: &Client, out: Output, arguments: PromoteVolume) -> Result<(), Failure> {
     let PromoteVolume { name, machine, accept_data_loss, yes } = arguments;
+    if let Some(volume) = already_promoted(client, &name, machine.as_deref(), accept_data_loss).await? {
+        report(format!("the copy on {} is already the primary of volume {}", volume.row.machine, volume.row.name));
+        return out.data(&volume, String::new);
+    }
     if accept_data_loss && prompt::is_interactive() && !yes {
         prompt::confirm(&format!("discard the writes to volume {name} that the promoted copy lacks?"), yes)?;
     }
@@ -29,6 +33,7 @@ pub async fn promote(client: &Client, out: Output, arguments: PromoteVolume) -> 
         let (volume, mirror) = current(client, &asked.row.id).await?;
         if mirror.epoch > epoch && mirror.state != MIRROR_BLOCKED {
             report(format!("the copy on {} is the primary of volume {}", volume.row.machine, volume.row.name));
+            mirror.superseded.iter().for_each(|advice| report(one_line(advice)));
             return out.data(&volume, String::new);
         }
         if began.elapsed() > PROMOTION_TIMEOUT {
@@ -37,6 +42,26 @@ pub async fn promote(client: &Client, out: Output, arguments: PromoteVolume) -> 
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns the volume if the promotion has nothing to do. A repeated forced promotion must not switch to another copy.
+async fn already_promoted(
+    client: &Client,
+    name: &str,
+    machine: Option<&str>,
+    is_forced: bool,
+) -> Result<Option<VolumeDetails>, Failure> {
+    let mut volumes = client.volume_list().await?.data.volumes;
+    volumes.retain(|volume| volume.row.name == name || volume.row.id == name);
+    volumes.retain(|volume| volume.mirror.as_ref().is_some_and(|mirror| mirror.state != MIRROR_BLOCKED));
+    let Some(volume) = volumes.pop() else { return Ok(None) };
+    let Some(machine) = machine else { return Ok(is_forced.then_some(volume)) };
+    let machines = client.machines().await?.data.machines;
+    let primary = machines.iter().find(|row| row.name == volume.row.machine);
+    let is_named = machines.iter().any(|row| row.name == machine);
+    let is_primary =
+        machine == volume.row.machine || !is_named && primary.is_some_and(|row| row.id.starts_with(machine));
+    Ok(is_primary.then_some(volume))
 }
 
 pub async fn scrub(client: &Client, out: Output, name: &str, detach: bool) -> Result<(), Failure> {
@@ -86,7 +111,7 @@ pub(super) fn inspected(mirror: &MirrorStatus) -> Vec<String> {
     let limit = format!("limit     {}, of which {} is used", human::bytes(mirror.size), human::bytes(mirror.used));
     let copies = mirror.copies.iter().map(|copy| format!("copy      {}", one_line(&copy_line(copy))));
     let problems = mirror.problems.iter().map(|problem| format!("problem   {}", one_line(problem)));
-    let notes = mirror.notes.iter().map(|note| format!("note      {}", one_line(note)));
+    let notes = mirror.notes.iter().chain(&mirror.superseded).map(|note| format!("note      {}", one_line(note)));
     std::iter::once(limit).chain(copies).chain(problems).chain(notes).collect()
 }
 
