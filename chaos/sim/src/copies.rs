@@ -45,6 +45,8 @@ struct SimCopy {
     unmounted: Option<(u64, u64)>,
     /// Whether it was ordered to create the volume, and has not mounted it yet.
     is_creating: bool,
+    /// Whether it has flushed writes that a forced promotion has discarded.
+    is_superseded: bool,
     /// The epoch in which it acts as the primary.
     epoch: Option<u64>,
     /// Since when each in-sync copy has been silent, or each other one has been catching up.
@@ -61,6 +63,8 @@ pub(crate) struct BlockVolumes {
     known: BTreeSet<VolumeId>,
     /// The tasks that wait for a mount, each with its daemon run and its deadline in ms.
     attaching: BTreeMap<(usize, ClaimId), (u64, u64, Arc<TaskSpec>)>,
+    /// The superseded copies that machines have kept, each with the number of its snapshot.
+    set_aside: Vec<(usize, VolumeId, u32)>,
     is_stepping: bool,
     /// The machine that votes in a cluster of two. The default is the first.
     pub voter: Option<usize>,
@@ -82,6 +86,11 @@ impl World {
     /// The machines that store a copy of a volume.
     pub fn copies_of(&self, id: VolumeId) -> Vec<usize> {
         self.blocks.copies.keys().filter(|(_, volume)| *volume == id).map(|(machine, _)| *machine).collect()
+    }
+
+    /// The copies that were set aside after a forced promotion: the machine, the volume and the snapshot's number.
+    pub fn copies_set_aside(&self) -> &[(usize, VolumeId, u32)] {
+        &self.blocks.set_aside
     }
 
     /// The register of a volume in the lock group.
@@ -152,7 +161,7 @@ impl World {
             let mut report = std::mem::take(&mut copy.report);
             (report.role, report.is_mounted, report.silent, report.resyncing) = (role, false, silent, resyncing);
             report.contact.get_or_insert(Contact::default());
-            *copy = SimCopy { boot: Some(boot), report, ..SimCopy::default() };
+            *copy = SimCopy { boot: Some(boot), report, is_superseded: copy.is_superseded, ..SimCopy::default() };
         }
         if copy.order.as_ref().is_none_or(|old| old.intent != order.intent) {
             copy.intent_ms = now_ms;
@@ -305,11 +314,16 @@ impl World {
             _ => false,
         };
         if may_promote && copy.report.fault.is_none() {
-            self.swap(key, copy, |register| {
+            let is_promoted = self.swap(key, copy, |register| {
                 let is_complete = !register.in_sync.insert(me);
                 register.in_sync.retain(|peer| *peer == me || is_complete && linked.contains(peer));
                 (register.primary, register.epoch) = (me, register.epoch + u64::from(register.epoch > 1));
             });
+            if is_promoted && register.epoch > 1 && !register.in_sync.contains(&me) {
+                for peer in &register.in_sync {
+                    self.other_copy(peer, id).into_iter().for_each(|other| other.is_superseded = true);
+                }
+            }
         }
     }
 
@@ -354,6 +368,12 @@ impl World {
         let silent = register.in_sync.difference(linked).filter(|peer| **peer != me);
         copy.silent_ms = silent.map(|peer| since(&copy.silent_ms, peer)).collect();
         copy.resync_ms = linked.difference(&register.in_sync).map(|peer| since(&copy.resync_ms, peer)).collect();
+        for peer in copy.resync_ms.keys() {
+            if self.other_copy(peer, id).is_some_and(|other| other.is_superseded) {
+                let text = format!("m{machine} overwrites the writes to {id} that its forced promotion has discarded");
+                self.promises.broken(COPIES_KEPT, now_ms, text);
+            }
+        }
         let is_spare = register.in_sync.len() > usize::from(order.min_copies);
         let is_gone =
             |(peer, ms): &(&PeerId, &u64)| !order.others.contains_key(*peer) || is_spare && now_ms >= **ms + SILENT_MS;
@@ -389,6 +409,14 @@ impl World {
         } else if intent != Intent::Stop && is_needed && copy.report.fault != Some(Fault::Missing) {
             let text = format!("m{machine} deleted its copy of {id}, although the register counts on it");
             self.promises.broken(COPIES_KEPT, self.now_ms(), text);
+        } else if intent != Intent::Stop && copy.is_superseded {
+            match copy.order.as_ref().and_then(|order| order.keeps_as) {
+                Some(number) => self.blocks.set_aside.push((machine, id, number)),
+                None => {
+                    let text = format!("m{machine} deleted the writes to {id} that a forced promotion has discarded");
+                    self.promises.broken(COPIES_KEPT, self.now_ms(), text);
+                }
+            }
         }
     }
 

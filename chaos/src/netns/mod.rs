@@ -47,6 +47,7 @@ mod otlp;
 mod probe;
 mod processes;
 mod python;
+mod sftp_server;
 mod surges;
 mod unit;
 
@@ -70,6 +71,7 @@ pub use otlp::OtlpReceiver;
 pub use probe::{NetworkHandle, Service, until};
 pub use processes::{processor_time, resident_bytes};
 pub use python::python_sdk;
+pub use sftp_server::SftpServer;
 pub use surges::{Surge, Surges};
 
 /// An error of the lab itself. The test decides whether it means that a peer misbehaved.

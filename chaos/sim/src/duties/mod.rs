@@ -8,6 +8,7 @@
 mod backups;
 pub mod certificates;
 mod daemons;
+mod drills;
 pub mod images;
 pub mod notifications;
 pub mod runs;
@@ -59,6 +60,8 @@ pub enum DutyBug {
     DropCertificates,
     /// A daemon does not report that its restart has interrupted a backup.
     KeepInterruptedBackups,
+    /// A daemon does not remove the copies of drills.
+    LeaveDrillCopies,
     /// A machine records a copy of an image that it has not fetched.
     FakeCopies,
     /// The lookups of confined runs never reach their holders.
@@ -121,6 +124,7 @@ impl Duties {
             Box::new(certificates::Certificates::for_workload(clocks_agree, bug)),
             Box::new(backups::Backups::new(seed, clocks_agree, bug)),
             Box::new(images::Images::new(bug)),
+            Box::new(drills::Drills::new(seed, clocks_agree, bug)),
         ];
         let confines = rng.chance(0.5);
         if confines {

@@ -16,8 +16,8 @@
 //! The module `clones` checks [`ONE_IDENTITY`], `frameworks` checks [`FRAMEWORKS`], and `stop_order` checks
 //! [`STOP_ORDER`]. `copies` checks [`PRIMARY_ONLY`] and [`COPIES_KEPT`]. `floating` checks [`ONE_HOLDER`].
 //! `pools` checks [`POOL_MAX`], [`POOL_LEAKS`], [`POOL_OWN`] and [`POOL_VOLUMES`].
-//! `duties` checks [`NOTIFICATIONS`], [`SOURCES`], [`CERTIFICATES`], [`SCHEDULED_BACKUPS`], [`IMAGE_COPIES`] and
-//! [`CONFINED_RUNS`].
+//! `duties` checks [`NOTIFICATIONS`], [`SOURCES`], [`CERTIFICATES`], [`SCHEDULED_BACKUPS`], [`DRILLS`],
+//! [`IMAGE_COPIES`] and [`CONFINED_RUNS`].
 //! [`history`] records the container runs on which several checks rely. [`confined`] finds the claims outside the ledger.
 
 pub mod acknowledged;
@@ -179,6 +179,8 @@ pub const SOURCES: &str = "sources-followed";
 pub const CERTIFICATES: &str = "hosts-certified";
 /// Backups follow their schedule and serve every request, with one backup if there is no fault.
 pub const SCHEDULED_BACKUPS: &str = "backups-taken";
+/// Scheduled drills run once for each time, and every drill's copy is removed, also after a crash.
+pub const DRILLS: &str = "drills-cleaned-up";
 /// An imported image gets all its copies, and no more if there is no fault.
 pub const IMAGE_COPIES: &str = "images-copied";
 /// An acknowledged confined run ends, and a lookup finds its true outcome.

@@ -347,15 +347,46 @@ fn a_primary_with_a_full_disk_fails_over() {
     runs_on(&mut cluster, new, 3_000);
 }
 
-#[test]
-fn a_stale_copy_is_promoted_only_on_request_and_the_name_is_never_reused() {
-    let mut cluster = mirrored(cluster(10, 5), db(&[("data", 2)]));
-    let (id, old, stale) = (id_of(&cluster, DATA), holder(&cluster, DATA), secondary(&cluster, DATA));
+/// Lets the secondary fall behind, and then takes the primary down. Returns their machines, with the primary's first.
+fn leave_only_a_stale_copy(cluster: &mut TestCluster) -> (usize, usize) {
+    let (old, stale) = (holder(cluster, DATA), secondary(cluster, DATA));
     cluster.world.crash(stale, true);
     cluster.run(15_000);
     cluster.world.crash(old, true);
     cluster.world.start(stale);
     cluster.run(30_000);
+    (old, stale)
+}
+
+#[test]
+fn the_writes_that_a_forced_promotion_discards_are_set_aside_whenever_their_machine_returns() {
+    for (machines, away_ms) in [(3, 0), (3, 900_000), (5, 20_000)] {
+        let mut cluster = mirrored(cluster(10, machines), db(&[("data", 2)]));
+        let id = id_of(&cluster, DATA);
+        let (old, stale) = leave_only_a_stale_copy(&mut cluster);
+        assert_eq!(promote(&mut cluster, stale, true), None);
+        runs_on(&mut cluster, stale, 5_000);
+        let advice = |cluster: &TestCluster| {
+            let volume = cluster.view(stale).volume_list().volumes.remove(0);
+            volume.mirror.unwrap().superseded.concat()
+        };
+        let promised = advice(&cluster);
+        cluster.run(away_ms);
+        cluster.world.start(old);
+        cluster.wait("the copy is set aside", 60_000, |cluster| !cluster.world.copies_set_aside().is_empty());
+        let [(machine, volume, number)] = cluster.world.copies_set_aside()[..] else { panic!("several copies") };
+        assert_eq!((machine, volume), (old, id));
+        assert!(promised.contains(&format!("volume restore {DATA} --from snap-{number:08x}")), "{promised}");
+        synced(&mut cluster, DATA, 2);
+        assert_eq!(advice(&cluster), "");
+    }
+}
+
+#[test]
+fn a_stale_copy_is_promoted_only_on_request_and_the_name_is_never_reused() {
+    let mut cluster = mirrored(cluster(10, 5), db(&[("data", 2)]));
+    let id = id_of(&cluster, DATA);
+    let (old, stale) = leave_only_a_stale_copy(&mut cluster);
     depart(&mut cluster, old);
     cluster.run(30_000);
     assert_eq!(cluster.running("shop"), 0);
@@ -369,12 +400,8 @@ fn a_stale_copy_is_promoted_only_on_request_and_the_name_is_never_reused() {
 #[test]
 fn an_inconsistent_copy_is_neither_offered_nor_promoted() {
     let mut cluster = mirrored(cluster(10, 5), db(&[("data", 2)]));
-    let (id, old, stale) = (id_of(&cluster, DATA), holder(&cluster, DATA), secondary(&cluster, DATA));
-    cluster.world.crash(stale, true);
-    cluster.run(15_000);
-    cluster.world.crash(old, true);
-    cluster.world.start(stale);
-    cluster.run(30_000);
+    let id = id_of(&cluster, DATA);
+    let (_, stale) = leave_only_a_stale_copy(&mut cluster);
     assert!(cluster.view(stale).remarks().concat().contains("--accept-data-loss"));
     cluster.world.alter_copy(stale, id, |report| (report.is_formatted, report.is_inconsistent) = (false, true));
     cluster.run(3_000);

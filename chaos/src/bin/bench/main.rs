@@ -25,6 +25,7 @@ mod proxy;
 mod python;
 mod reclaim;
 mod replay;
+mod restore;
 mod results;
 mod revisions;
 mod revocation;
@@ -45,7 +46,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
-use rialto_chaos::netns::{Binaries, Lab, can_build, clear_on_interrupt, sweep};
+use rialto_chaos::netns::{Binaries, Lab, Site, can_build, clear_on_interrupt, sweep};
 
 use results::Results;
 
@@ -64,6 +65,7 @@ const PARTS: &[&str] = &[
     "image",
     "move",
     "mirror",
+    "restore",
     "proxy",
     "tunnel",
     "grep",
@@ -115,8 +117,8 @@ struct Arguments {
     /// The duration of each run in the parts mirror, proxy, tunnel and spare.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// The directory of `rialtod` and `rialto` for the parts mounts, running, image, mirror, proxy, tunnel, spare and surges
-    /// [default: that of this program].
+    /// The directory of `rialtod` and `rialto` for the parts mounts, running, image, mirror, restore, proxy, tunnel, spare and
+    /// surges [default: that of this program].
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
     /// The trace of the part replay, which is skipped without it. Each row has a job's ID, `cpu` or `memory`, and its use
@@ -202,6 +204,9 @@ fn main() -> Result<()> {
     }
     if arguments.wants("mirror") {
         mirror::measure(&mut results, || arguments.equip(Lab::new(3)?), arguments.samples(1, 5), arguments.seconds)?;
+    }
+    if arguments.wants("restore") {
+        restore::measure(&mut results, arguments.equip(Lab::in_sites(&[Site::Public; 2])?)?, arguments.samples(1, 5))?;
     }
     if arguments.wants("proxy") {
         proxy::measure(&mut results, || arguments.equip(Lab::new(2)?), arguments.samples(1, 5), arguments.seconds)?;

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, can_mirror, example, run_within, until};
-use rialto_protocol::api::{MIRROR_HEALTHY, MirrorStatus, VolumeDetails};
+use rialto_protocol::api::{MIRROR_BLOCKED, MIRROR_HEALTHY, MirrorStatus, VolumeDetails};
 
 use super::{PATIENCE, wait_for_voters};
 use crate::{mirroring_cluster_of, require_lab, wait_for_output};
@@ -112,6 +112,35 @@ fn an_isolated_primary_acknowledges_nothing() {
     assert_eq!(copies(&lab, second), [second, first]);
     lab.die(second).unwrap();
     exec(&lab, first, "sha256sum -c sum && test -e newer && ! test -e stale");
+}
+
+#[test]
+#[ignore = "waits for several timeouts"]
+fn a_forced_promotion_is_undone_by_the_command_that_it_prints() {
+    let Some(mut lab) = mirroring_cluster_of(3, 3) else { return };
+    let [first, second] = deploy(&lab)[..] else { panic!("two copies") };
+    let third = 3 - first - second;
+    let rialto = |lab: &Lab, line: &str| {
+        let output = run_within(&mut lab.machine(third).cli_command(&line.split(' ').collect::<Vec<_>>()), PATIENCE);
+        output.and_then(|output| output.ok()).map_err(|error| error.to_string())
+    };
+    lab.die(second).unwrap();
+    exec(&lab, first, "touch newer && sync .");
+    lab.die(first).unwrap();
+    lab.revive(second).unwrap();
+    lab.machine(third).mirror_until(VOLUME, PATIENCE, |mirror| mirror.state == MIRROR_BLOCKED).unwrap();
+    let promote = format!("volume promote {VOLUME} --accept-data-loss");
+    let (promoted, _) = until("the promotion", PATIENCE, || rialto(&lab, &promote)).unwrap();
+    exec(&lab, second, "sha256sum -c sum && ! test -e newer");
+
+    lab.revive(first).unwrap();
+    let primary = copies(&lab, third)[0];
+    assert!(rialto(&lab, &promote).unwrap().stderr.contains("already the primary"));
+    let undo = promoted.stderr.split('`').find_map(|command| command.strip_prefix("rialto ")).expect(&promoted.stderr);
+    rialto(&lab, "stop diary").unwrap();
+    until("the restore", PATIENCE, || rialto(&lab, undo)).unwrap();
+    rialto(&lab, "start diary").unwrap();
+    exec(&lab, primary, "sha256sum -c sum && test -e newer");
 }
 
 #[test]

@@ -84,12 +84,19 @@ impl Databases<'_> {
     }
 }
 
+/// The directory of PostgreSQL's programs. Reports a skip if it is missing.
+pub fn postgresql() -> Option<String> {
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let programs = versions.map(|version| version.path().join("bin")).max();
+    if programs.is_none() {
+        rialto_test_support::skip_without_external_data("PostgreSQL is missing; scripts/setup installs it");
+    }
+    programs.map(|programs| programs.display().to_string())
+}
+
 /// `volume` has further options of the volume. `program` replaces the machines' restic.
 fn back_up_under_load(volume: &str, program: Option<&Path>) {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let Some(programs) = versions.map(|version| version.path().join("bin")).max() else {
-        return rialto_test_support::skip_without_external_data("PostgreSQL is missing; scripts/setup installs it");
-    };
+    let Some(programs) = postgresql() else { return };
     let Some((mut lab, directory)) = machines(4) else { return };
     for (machine, program) in lab.machines().iter().zip(program.iter().cycle()) {
         assert!(machine.inside("mount").arg("--bind").arg(program).arg("/usr/bin/restic").status().unwrap().success());
@@ -98,7 +105,7 @@ fn back_up_under_load(volume: &str, program: Option<&Path>) {
     let outside = lab.machine(3);
     let Some(servers) = Servers::start(&lab, outside) else { return };
     set_secret(&lab, "default", &servers.secret);
-    let databases = Databases { lab: &lab, programs: programs.display().to_string() };
+    let databases = Databases { lab: &lab, programs };
     databases.deploy("bank", volume);
     databases.rialto(&["exec", "bank", "--", "pgbench", "--initialize", "--quiet"]).unwrap();
     let mut load = lab.machine(0).cli_command(&["exec", "bank", "--", "pgbench", "-n", "--client=4", "--time=3000"]);

@@ -1,6 +1,8 @@
 //! restic backs volumes up, and they come back with and without Rialto.
 
+mod apps;
 mod databases;
+mod drills;
 mod faults;
 mod repositories;
 mod reserved;

@@ -11,7 +11,7 @@ use super::{PASSWORD, machines, set_secret};
 use crate::{app_file, tool};
 
 /// An old restic repeats a failing read for a minute.
-const PATIENCE: Duration = Duration::from_secs(300);
+pub const PATIENCE: Duration = Duration::from_secs(300);
 const NEVER: &str = "0 0 29 2 *";
 const APP: &str = "services:
   db: {image: host, command: [sleep, '3600'], stop_grace_period: 0s, volumes: ['data:/data']}
@@ -83,14 +83,14 @@ impl Shop {
 }
 
 /// The files below a directory, the largest first.
-fn files_in(directory: &Path) -> Vec<PathBuf> {
+pub fn files_in(directory: &Path) -> Vec<PathBuf> {
     let listed = run("find", &[directory.to_str().unwrap(), "-type", "f"]).unwrap().stdout;
     let mut files: Vec<PathBuf> = listed.lines().map(PathBuf::from).collect();
     files.sort_by_key(|file| std::cmp::Reverse(fs::metadata(file).unwrap().len()));
     files
 }
 
-fn assert_fails(output: &Output, message: &str) {
+pub fn assert_fails(output: &Output, message: &str) {
     assert!(output.code != 0 && output.stderr.contains(message), "{output:?}");
 }
 

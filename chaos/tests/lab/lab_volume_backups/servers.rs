@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use rialto_chaos::netns::{Lab, Machine, run, run_within, until};
+use rialto_chaos::netns::{Lab, Machine, SftpServer, run_within, until};
 
 use super::PASSWORD;
 use crate::{TIMEOUT, tool};
@@ -14,7 +14,8 @@ const SECRET_KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aa
 
 /// Garage and sshd. They end when this is dropped.
 pub struct Servers {
-    processes: Vec<Child>,
+    garage: Child,
+    _sshd: SftpServer,
     pub s3: String,
     pub sftp: String,
     /// The directory that `sftp` names.
@@ -30,33 +31,6 @@ impl Servers {
         let directory = lab.folder().join("servers");
         fs::create_dir(&directory).unwrap();
         let at = |name: &str| directory.join(name).display().to_string();
-        for key in ["host", "user"] {
-            run("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", &at(key)]).unwrap();
-        }
-        let read = |name: &str| fs::read_to_string(at(name)).unwrap();
-        let mut servers = Self {
-            processes: Vec::new(),
-            s3: format!("s3:http://{address}:3900/backups/cluster"),
-            sftp: format!("sftp://nobody@{address}:2222/{}", at("sftp")),
-            sftp_directory: at("sftp"),
-            secret: format!(
-                "RESTIC_PASSWORD='{PASSWORD}'\nAWS_ACCESS_KEY_ID={ACCESS_KEY}\nAWS_SECRET_ACCESS_KEY={SECRET_KEY}\n\
-                 AWS_DEFAULT_REGION=garage\nSSH_PRIVATE_KEY='{}'\nSSH_KNOWN_HOSTS='[{address}]:2222 {}'\n",
-                read("user"),
-                read("host.pub")
-            ),
-        };
-
-        // An sshd that is not root needs no account and no directory of its own.
-        let mut command = machine.inside("unshare");
-        command.args(["--map-user=65534", "--map-group=65534"]).arg(sshd);
-        command.args(["-D", "-f", "/dev/null", "-p", "2222", "-h", &at("host"), "-oStrictModes=no", "-oPidFile=none"]);
-        servers.spawn(
-            command
-                .args(["-o", "Subsystem sftp internal-sftp"])
-                .arg(format!("-oAuthorizedKeysFile={}", at("user.pub"))),
-        );
-
         let settings = format!(
             "metadata_dir = '{}'\ndata_dir = '{}'\ndb_engine = 'sqlite'\nreplication_factor = 1\n\
              rpc_bind_addr = '127.0.0.1:3901'\nrpc_public_addr = '127.0.0.1:3901'\nrpc_secret = '{SECRET_KEY}'\n\
@@ -65,7 +39,21 @@ impl Servers {
             at("data")
         );
         fs::write(at("garage.toml"), settings).unwrap();
-        servers.spawn(machine.inside(&garage).args(["-c", &at("garage.toml"), "server"]));
+        let sftp = SftpServer::start(lab, machine, &sshd).unwrap();
+        let mut server = machine.inside(&garage);
+        server.args(["-c", &at("garage.toml"), "server"]).stdout(Stdio::null()).stderr(Stdio::null());
+        let servers = Self {
+            garage: server.spawn().unwrap(),
+            s3: format!("s3:http://{address}:3900/backups/cluster"),
+            sftp: sftp.target(),
+            sftp_directory: sftp.files().display().to_string(),
+            secret: format!(
+                "RESTIC_PASSWORD='{PASSWORD}'\nAWS_ACCESS_KEY_ID={ACCESS_KEY}\nAWS_SECRET_ACCESS_KEY={SECRET_KEY}\n\
+                 AWS_DEFAULT_REGION=garage\n{}",
+                sftp.credentials().unwrap()
+            ),
+            _sshd: sftp,
+        };
         create_bucket(machine, &garage, &at("garage.toml"));
         Some(servers)
     }
@@ -73,10 +61,6 @@ impl Servers {
     /// Gives a restic command the keys of the bucket.
     pub fn with_keys(command: &mut Command) -> &mut Command {
         command.envs([("AWS_ACCESS_KEY_ID", ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)])
-    }
-
-    fn spawn(&mut self, command: &mut Command) {
-        self.processes.push(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
     }
 }
 
@@ -100,8 +84,6 @@ fn create_bucket(machine: &Machine, garage: &Path, settings: &str) {
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = (process.kill(), process.wait());
-        }
+        let _ = (self.garage.kill(), self.garage.wait());
     }
 }

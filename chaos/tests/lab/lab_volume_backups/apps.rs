@@ -1,0 +1,135 @@
+//! One command backs up a whole app, and one restores it.
+
+use std::fs;
+use std::path::PathBuf;
+
+use rialto_chaos::netns::{Lab, Output, can_mirror, run_within, until};
+
+use super::repositories::{PATIENCE, assert_fails, files_in};
+use super::{PASSWORD, machines, set_secret};
+use crate::app_file;
+
+/// The task writes each number to `data` and then to `files`. At any moment, they differ by at most one.
+const APP: &str = "services:
+  web:
+    image: host
+    environment: {VERSION: 'NUMBER'}
+    command:
+      - sh
+      - -c
+      - |
+        echo $$(cat /data/count /files/count 2>/dev/null) >/tmp/found
+        n=$$(cat /data/count || echo 0)
+        while :; do n=$$((n + 1)); for v in data files; do echo $$n >/$$v/next; mv /$$v/next /$$v/count; done; done
+    cpus: 0.2
+    stop_grace_period: 0s
+    volumes: ['data:/data', 'files:/files']
+    secrets: [token]
+secrets: {key: {external: true}, token: {file: token}}
+volumes:
+  data: {x-rialto: {BACKUP, OPTIONS}}
+  files: {x-rialto: {BACKUP}}
+";
+
+/// A cluster whose apps back their volumes up to a directory.
+pub struct Cluster {
+    pub lab: Lab,
+    pub target: PathBuf,
+}
+
+impl Cluster {
+    pub fn start(peers: usize) -> Option<Self> {
+        let (mut lab, target) = machines(peers)?;
+        lab.found().unwrap();
+        set_secret(&lab, "default", &format!("RESTIC_PASSWORD={PASSWORD}"));
+        fs::write(lab.folder().join("token"), "first token").unwrap();
+        Some(Self { lab, target })
+    }
+
+    pub fn run(&self, arguments: &[&str]) -> Output {
+        run_within(&mut self.lab.machine(0).cli_command(arguments), PATIENCE).unwrap()
+    }
+
+    pub fn rialto(&self, line: &str) -> Output {
+        self.run(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Deploys the app `shop`. `BACKUP` stands for a backup without a schedule, and `PLACE` for its target and secret.
+    pub fn deploy(&self, text: &str) {
+        let place = format!("to: '{}', secret: key, schedule: '0 0 29 2 *'", self.target.display());
+        let file = app_file(&self.lab, "shop", &text.replace("BACKUP", "backup: {PLACE}").replace("PLACE", &place));
+        self.rialto(&format!("deploy --timeout 240s --app shop -f {}", file.display())).ok().unwrap();
+    }
+
+    /// Repeats a script in a service until it succeeds.
+    pub fn exec(&self, service: &str, script: &str) -> String {
+        let output = || self.run(&["exec", service, "--", "sh", "-ec", script]).ok().map_err(|error| error.to_string());
+        until(script, PATIENCE, output).unwrap().0.stdout
+    }
+
+    /// Flips a bit in each pack of a volume's repository.
+    pub fn damage(&self, volume: &str) {
+        for pack in files_in(&self.target.join("default").join(volume).join("data")) {
+            let mut bytes = fs::read(&pack).unwrap();
+            bytes[20] ^= 1;
+            fs::write(pack, bytes).unwrap();
+        }
+    }
+
+    fn deploy_version(&self, version: &str, options: &str) {
+        self.deploy(&APP.replace("NUMBER", version).replace("OPTIONS", options));
+        self.exec("shop", &format!("test $VERSION = {version}; echo {version} | tee /data/mark /files/mark"));
+    }
+
+    /// The versions of the revision and of the two volumes.
+    fn versions(&self) -> String {
+        self.exec("shop", "echo $VERSION $(cat /data/mark /files/mark)").trim().into()
+    }
+}
+
+fn restore_and_undo(cluster: &Cluster, options: &str) -> String {
+    cluster.deploy_version("1", options);
+    let id = cluster.rialto("app backup shop").ok().unwrap().stdout.trim().to_owned();
+    cluster.deploy_version("2", options);
+    assert!(cluster.rialto("app backups shop").ok().unwrap().stdout.contains(&id));
+    cluster.rialto("app restore shop --dry-run").ok().unwrap();
+    assert_eq!(cluster.versions(), "2 2 2");
+
+    let restored = cluster.rialto("app restore shop").ok().unwrap();
+    assert_eq!(cluster.versions(), "1 1 1");
+    let found = cluster.exec("shop", "grep . /tmp/found");
+    let counts: Vec<u64> = found.split_whitespace().map(|count| count.parse().unwrap()).collect();
+    assert!(counts[0] == counts[1] || counts[0] == counts[1] + 1, "the volumes are of different moments: {found}");
+
+    let undo = restored.stderr.split('`').find_map(|command| command.strip_prefix("rialto app restore"));
+    cluster.rialto(&format!("app restore{}", undo.expect(&restored.stderr))).ok().unwrap();
+    assert_eq!(cluster.versions(), "2 2 2");
+    id
+}
+
+#[test]
+fn an_app_returns_to_one_moment_and_a_failed_restore_changes_nothing() {
+    let Some(cluster) = Cluster::start(1) else { return };
+    let id = restore_and_undo(&cluster, "");
+
+    cluster.rialto("rm --volumes --yes shop").ok().unwrap();
+    cluster.rialto(&format!("app restore shop --from {id}")).ok().unwrap();
+    assert_eq!(cluster.versions(), "1 1 1");
+    assert_eq!(cluster.exec("shop", "cat /run/secrets/token"), "first token");
+
+    // The restore has replaced `data` by the time that it fails on `files`.
+    cluster.deploy_version("3", "");
+    cluster.damage("shop/files");
+    assert_fails(&cluster.rialto("app restore shop"), "has the same data and revision as before");
+    assert_eq!(cluster.versions(), "3 3 3");
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn a_mirror_and_a_plain_volume_return_to_one_moment() {
+    if can_mirror().map_err(rialto_test_support::skip_without_external_data).is_err() {
+        return;
+    }
+    let Some(cluster) = Cluster::start(3) else { return };
+    restore_and_undo(&cluster, "copies: 2, size: 256m");
+}
