@@ -81,7 +81,8 @@ impl SupersededCopies {
     /// output, and ends when the result is dropped.
     pub fn read(&self, volume: VolumeId, id: &str) -> io::Result<Child> {
         let mut command = Command::new(&self.program);
-        command.arg("export-copy").arg(self.find(volume, id)?).arg(export::STDOUT);
+        // The name selects the daemon's commands instead of the CLI's.
+        command.arg0("rialtod").arg("export-copy").arg(self.find(volume, id)?).arg(export::STDOUT);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()
     }
 
