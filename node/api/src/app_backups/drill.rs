@@ -202,8 +202,10 @@ async fn rehearse(
     })
 }
 
-/// For each volume with a dump, the service and the command that load it.
-fn loads<'a>(app: &str, plan: &'a Plan) -> Result<Vec<(&'a str, &'a str, &'a [String])>, Problem> {
+/// A volume with a dump, and the service and the command that load it.
+type Load<'a> = (&'a str, &'a str, &'a [String]);
+
+fn loads<'a>(app: &str, plan: &'a Plan) -> Result<Vec<Load<'a>>, Problem> {
     let load = |volume: &'a String| {
         let mounts = |service: &String| {
             let names = plan.spec.services[service].container.mounts.volumes.iter().filter_map(|one| one.name.as_ref());
