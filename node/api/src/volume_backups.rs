@@ -7,12 +7,14 @@ use axum::Json;
 use axum::extract::Request;
 use axum::http::Method;
 use axum::response::Response;
+use rialto_node_backups::restic::Target;
 use rialto_node_base::background;
 use rialto_node_workers::Scoped;
 use rialto_node_workers::volume_backups::job;
 use rialto_node_workers::volume_backups::read::{self, Purpose};
 use rialto_protocol::api::{Envelope, ErrorCode, VolumeBackupLine, VolumeBackups};
 use rialto_protocol::model::namespace::unqualify;
+use rialto_protocol::model::volume::whole_name_fault;
 use rialto_recovery::api::{JointBackupBody, VOLUMES_MAX};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -118,12 +120,12 @@ pub async fn list(
     _: Options<NoOptions>,
 ) -> Result<Json<Envelope<VolumeBackups>>, Problem> {
     let _permit = api.follower()?;
-    api.answer_with(listing(&api, &name).await?).await
+    api.answer_with(listing(&api, &name, None).await?).await
 }
 
 /// Like [`read::list`], on the caller's behalf.
-pub async fn listing(api: &Shared, name: &str) -> Result<VolumeBackups, Problem> {
-    read::list(open(api, name, Purpose::Stream).await?).await
+pub async fn listing(api: &Shared, name: &str, place: Option<&Place>) -> Result<VolumeBackups, Problem> {
+    read::list(open(api, name, place, Purpose::Stream).await?).await
 }
 
 /// `GET /v1/volumes/{name}/dumps/{id}`.
@@ -140,17 +142,37 @@ pub async fn download_dump(
 }
 
 /// Like [`read::open_backup`], on the caller's behalf.
-pub async fn open_backup(api: &Shared, name: &str, id: &str) -> Result<Box<dyn Duplex>, Problem> {
-    read::open_backup(open(api, name, Purpose::Restore).await?, id).await
+pub async fn open_backup(
+    api: &Shared,
+    name: &str,
+    id: &str,
+    place: Option<&Place>,
+) -> Result<Box<dyn Duplex>, Problem> {
+    read::open_backup(open(api, name, place, Purpose::Restore).await?, id).await
 }
 
 /// Like [`read::open_dump`], on the caller's behalf.
 pub async fn open_dump(api: &Shared, name: &str, id: &str) -> Result<Box<dyn Duplex>, Problem> {
-    read::open_dump(open(api, name, Purpose::Stream).await?, id).await
+    read::open_dump(open(api, name, None, Purpose::Stream).await?, id).await
+}
+
+/// A target that a user has named, and the name of its secret.
+pub type Place = (String, String);
+
+pub fn parse_place((target, secret): &Place) -> Result<(Target, String), Problem> {
+    whole_name_fault(secret).map_or(Ok(()), |message| Err(Problem::invalid(message).at("secret")))?;
+    Ok((Target::parse(target).map_err(|message| Problem::invalid(message).at("target"))?, secret.clone()))
 }
 
 /// Opens a volume's repository, if the caller may read the volume.
-async fn open(api: &Shared, name: &str, purpose: Purpose) -> Result<read::Opened, Problem> {
+async fn open(api: &Shared, name: &str, place: Option<&Place>, purpose: Purpose) -> Result<read::Opened, Problem> {
     let admit = |role| require_role(api, &format!("a service that mounts volume {name}"), role);
-    read::Opened::new(&Scoped::new(&api.context, api.namespace()), name, purpose, admit).await
+    read::Opened::new(
+        &Scoped::new(&api.context, api.namespace()),
+        name,
+        place.map(parse_place).transpose()?,
+        purpose,
+        admit,
+    )
+    .await
 }

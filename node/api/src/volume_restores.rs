@@ -171,7 +171,7 @@ async fn serve(api: Shared, plan: RestorePlan, volume: Volume, stream: DuplexStr
 async fn replace(api: &Shared, plan: &RestorePlan, volume: &Volume, client: &mut Client) -> Result<(), Problem> {
     wait_until_unused(api, volume.id, client).await?;
     let session = open_copy(api, &volume.id.hex()).await?;
-    let undo = prepare_undo(api, volume, client).await?;
+    let undo = prepare_undo(api, plan, volume, client).await?;
     if let Some(undo) = undo.as_ref().filter(|_| client.is_user) {
         client.note(undo_advice(api, plan, &undo.snapshot.id)).await?;
     }
@@ -198,10 +198,15 @@ fn undo_advice(api: &Shared, plan: &RestorePlan, snapshot: &str) -> String {
 }
 
 /// Arranges for the present data to stay, or warns the client that it will be lost.
-async fn prepare_undo(api: &Shared, volume: &Volume, client: &mut Client) -> Result<Option<Undo>, Problem> {
+async fn prepare_undo(
+    api: &Shared,
+    plan: &RestorePlan,
+    volume: &Volume,
+    client: &mut Client,
+) -> Result<Option<Undo>, Problem> {
     let Some(snapshots) = &api.snapshots else { return Ok(None) };
     let room = api.read(|view| view.disk_room()).await?;
-    let prepared = snapshots.prepare_undo(volume, room).await;
+    let prepared = snapshots.prepare_undo(volume, room, plan.keeps_empty).await;
     match &prepared {
         Ok(undo) => client.kept = undo.as_ref().map(|undo| undo.snapshot.id.clone()),
         Err(error) => {

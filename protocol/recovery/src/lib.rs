@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`api`] | Requests and responses |
 //! | [`manifest`] | What the backup of an app holds beside its volumes |
+//! | [`revision`] | The revision that a restore deploys |
 //! | [`copy`] | The isolated copy of an app that a drill runs |
 //! | [`readiness`] | Whether that copy works |
 //!
@@ -15,6 +16,7 @@ pub mod api;
 pub mod copy;
 pub mod manifest;
 pub mod readiness;
+pub mod revision;
 
 use rialto_data::model::AppSpec;
 

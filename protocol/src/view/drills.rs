@@ -117,7 +117,7 @@ impl View<'_> {
         let app = self.titled(&drill.namespace, drill.app.clone());
         let error = drill.error.as_ref()?;
         let cli = cli_for(&drill.namespace);
-        Some(format!("the last drill of {app} failed: {error}; `{cli} app drill {}` repeats it", drill.app))
+        Some(format!("the last drill of {app} failed: {error}; `{cli} app drill {}` runs another", drill.app))
     }
 
     /// Describes the drills that failed.

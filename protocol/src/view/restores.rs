@@ -33,6 +33,8 @@ pub struct RestorePlan {
     pub is_older: bool,
     /// The volume whose contents are replaced. `None` if the restore creates one.
     pub existing: Option<Volume>,
+    /// Whether the restore can be undone even if that volume is empty.
+    pub keeps_empty: bool,
     /// What the user should know about the result.
     pub warnings: Vec<String>,
 }
@@ -73,7 +75,15 @@ impl View<'_> {
         let holder = volumes::holder(env, &stored);
         let plan = |peer: PeerId, existing, warnings| {
             let is_older = !self.can_restore(&peer);
-            Ok(RestorePlan { name: name.clone(), peer, machine: self.name_of(&peer), is_older, existing, warnings })
+            Ok(RestorePlan {
+                name: name.clone(),
+                peer,
+                machine: self.name_of(&peer),
+                is_older,
+                existing,
+                keeps_empty: false,
+                warnings,
+            })
         };
         let ties = self.ties_of(&stored);
         // A block volume whose files are gone has no file system to fill, so a new volume replaces it.

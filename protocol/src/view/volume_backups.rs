@@ -348,6 +348,14 @@ impl View<'_> {
         })
     }
 
+    /// Like [`View::backup_source`], for a target and a secret that a user has named.
+    pub fn backup_source_at(&self, name: &str, target: Target, secret: String) -> BackupSource {
+        let known = self.backup_source(name).filter(|source| source.target == target);
+        let (machine, last) = known.map(|source| (source.machine, source.last)).unwrap_or_default();
+        let repository = target.of_volume(&qualify(self.namespace, name));
+        BackupSource { target, repository, secret, machine, last, is_dump: false }
+    }
+
     /// Chooses the machine on which restic runs, and returns its ID and name. It is this one if `must_be_here`.
     /// Otherwise the machine `preferred` comes first, and then this one.
     ///

@@ -18,7 +18,6 @@ use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::model::format::amount;
 use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::model::resources::DISK_BYTES;
-use rialto_protocol::model::volume::whole_name_fault;
 use rialto_protocol::view::View;
 use rialto_recovery::api::{AppBackupRow, AppBackups, BackupPlace, JointBackupBody, RecoveryLine, VOLUMES_MAX};
 use rialto_recovery::manifest::{Manifest, own_secrets};
@@ -164,10 +163,7 @@ async fn save_volumes(
 /// Opens the repository of an app for reading.
 pub(super) async fn open(api: &Shared, app: &str, place: BackupPlace) -> Result<Manifests, Problem> {
     let place = match (place.target, place.secret) {
-        (Some(target), Some(secret)) => {
-            whole_name_fault(&secret).map_or(Ok(()), |message| Err(Problem::invalid(message).at("secret")))?;
-            (Target::parse(&target).map_err(|message| Problem::invalid(message).at("target"))?, secret)
-        }
+        (Some(target), Some(secret)) => volume_backups::parse_place(&(target, secret))?,
         (None, None) => {
             let asked = app.to_string();
             let unknown = Problem::new(ErrorCode::NotFound, format!("the cluster knows no backup target of {app}"));
@@ -187,6 +183,7 @@ pub async fn list(
 ) -> Result<Json<Envelope<AppBackups>>, Problem> {
     check_app_name(&app)?;
     let _permit = api.follower()?;
+    let named = place.target.clone().zip(place.secret.clone());
     let manifests = open(&api, &app, place).await?;
     let inventory = manifests.inventory().await?;
     let mut list = AppBackups::default();
@@ -208,7 +205,7 @@ pub async fn list(
     drop(manifests);
     let names: BTreeSet<&String> = parts.iter().flat_map(BTreeMap::keys).collect();
     let names: Vec<&String> = names.into_iter().take(VOLUMES_MAX).collect();
-    let listings = join_all(names.iter().map(|name| volume_backups::listing(&api, name))).await;
+    let listings = join_all(names.iter().map(|name| volume_backups::listing(&api, name, named.as_ref()))).await;
     for (name, listing) in names.into_iter().zip(listings) {
         let stored = match listing {
             Ok(listing) => listing.backups,

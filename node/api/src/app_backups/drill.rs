@@ -257,7 +257,7 @@ async fn restore_volumes(api: &Shared, app: &str, copy: &str, plan: &Plan, audie
                 place.machine
             )));
         }
-        steps::restore_volume(api, place, (volume, from), audience).await?;
+        steps::restore_volume(api, place, (volume, from), None, audience).await?;
     }
     Ok(())
 }

@@ -21,6 +21,7 @@ use crate::apps::admission::{Secrets, sizes};
 use crate::apps::no_such_app;
 use crate::apps::resolve::Lookups;
 use crate::http::error::Problem;
+use crate::volume_backups::Place;
 use crate::volume_snapshots::find_snapshot;
 use crate::{Shared, volume_backups};
 
@@ -43,6 +44,9 @@ pub struct Plan {
     pub volumes: BTreeMap<String, String>,
     /// The volumes whose newest backup is a dump. They are not in `volumes`.
     pub dumps: BTreeSet<String>,
+    /// The place that the user has named, and the volumes whose backups are there.
+    named: Option<Place>,
+    at_named: BTreeSet<String>,
 }
 
 /// The spec of an app that can have backups.
@@ -73,7 +77,7 @@ impl Plan {
             }
             Source::Backup(id) => Self::of_backup(api, app, &id, place).await?,
             _ if place != BackupPlace::default() => {
-                return Err(Problem::invalid("a target applies only to the backup of a whole app").at("place"));
+                return Err(Problem::invalid("a target applies only to the backup of a whole app").at("target"));
             }
             Source::Snapshots(ids) => Self::of_snapshots(api, app, ids).await?,
             _ => {
@@ -92,6 +96,7 @@ impl Plan {
     }
 
     async fn of_backup(api: &Shared, app: &str, id: &str, place: BackupPlace) -> Result<Self, Problem> {
+        let named = place.target.clone().zip(place.secret.clone());
         let (backup, manifest) = backup::open(api, app, place).await?.read(id).await?;
         let from = backup.short_id();
         let damaged = || conflict(format!("backup {from} is damaged"));
@@ -104,7 +109,16 @@ impl Plan {
         }
         let summary = format!("backup {from} of {}, with its revision", rfc3339(backup.at));
         let volumes = manifest.volumes;
-        Ok(Self { from, summary, spec: manifest.spec, changes_revision: true, secrets, volumes, ..Self::default() })
+        Ok(Self {
+            from,
+            summary,
+            spec: manifest.spec,
+            changes_revision: true,
+            secrets,
+            volumes,
+            named,
+            ..Self::default()
+        })
     }
 
     fn of_volumes(view: View<'_>, app: &str) -> Result<Self, Problem> {
@@ -150,10 +164,27 @@ impl Plan {
         Ok(all)
     }
 
-    /// Fails unless the repository of each volume has its backup.
-    pub async fn check_backups(&self, api: &Shared) -> Result<(), Problem> {
-        let backups = self.volumes.iter().filter(|(_, id)| !is_snapshot_id(id));
-        try_join_all(backups.map(|(volume, id)| check_backup(api, volume, id))).await.map(drop)
+    /// Fails unless each volume's backup is at the named place, or else at the volume's own target.
+    pub async fn check_backups(&mut self, api: &Shared) -> Result<(), Problem> {
+        let named = self.named.as_ref();
+        let find = async |(volume, id): (&String, &String)| {
+            let Some(named) = named else { return check_backup(api, volume, id, None).await.map(|()| None) };
+            match check_backup(api, volume, id, Some(named)).await {
+                Ok(()) => Ok(Some(volume.clone())),
+                Err(problem) => check_backup(api, volume, id, None).await.map(|()| None).map_err(|_| problem),
+            }
+        };
+        let mut checks = Vec::new();
+        for backup in self.volumes.iter().filter(|(_, id)| !is_snapshot_id(id)) {
+            checks.push(find(backup));
+        }
+        self.at_named = try_join_all(checks).await?.into_iter().flatten().collect();
+        Ok(())
+    }
+
+    /// The place of a volume's backup, unless it is the volume's own target.
+    pub fn place_of(&self, volume: &str) -> Option<&Place> {
+        self.named.as_ref().filter(|_| self.at_named.contains(volume))
     }
 }
 
@@ -164,8 +195,8 @@ pub struct SecretValues {
     pub saved: Option<Vec<u8>>,
 }
 
-async fn check_backup(api: &Shared, volume: &str, id: &str) -> Result<(), Problem> {
-    let listed = volume_backups::listing(api, volume).await;
+async fn check_backup(api: &Shared, volume: &str, id: &str, place: Option<&Place>) -> Result<(), Problem> {
+    let listed = volume_backups::listing(api, volume, place).await;
     let listed = listed.map_err(|problem| prefixed(&format!("cannot list the backups of volume {volume}"), problem))?;
     if listed.backups.iter().any(|backup| id == LATEST || backup.id == id) {
         return Ok(());
@@ -173,7 +204,9 @@ async fn check_backup(api: &Shared, volume: &str, id: &str) -> Result<(), Proble
     let message = match listed.warning {
         Some(gap) => format!("volume {volume} lacks its backup: {gap}"),
         None if id == LATEST => format!("volume {volume} has no backup yet"),
-        None => format!("the backup {id} of volume {volume} is gone, probably because of its retention"),
+        None => {
+            format!("the backup {id} of volume {volume} is not in {}; its retention may have ended", listed.repository)
+        }
     };
     Err(Problem::new(ErrorCode::NotFound, message))
 }

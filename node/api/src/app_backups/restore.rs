@@ -2,13 +2,18 @@
 //!
 //! If a step fails, the volumes that were already replaced get their data back, so the app never runs on a mixture.
 
+use std::collections::BTreeMap;
+
 use axum::response::Response;
+use rialto_protocol::api::plan::summary;
 use rialto_protocol::api::{ErrorCode, listed};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::namespace::cli_for;
 use rialto_protocol::model::snapshots::{Origin, REPLACED_MAX};
+use rialto_protocol::model::volume::Named;
 use rialto_protocol::view::View;
 use rialto_recovery::api::{AppRestoreBody, LATEST, RecoveryLine, Source};
+use rialto_recovery::revision::{jobs_that_run, with_present_storage};
 
 use super::plan::{Plan, check_deploy, present_app, present_revision};
 use super::steps::{self, conflict};
@@ -26,8 +31,13 @@ struct Before {
     revision: Option<String>,
 }
 
-/// A volume that has its restored data, and the snapshot with its earlier data.
-type Replaced = (String, Option<String>);
+/// A volume that has its restored data.
+struct Replaced {
+    volume: String,
+    existed: bool,
+    /// The snapshot with its earlier data.
+    kept: Option<String>,
+}
 
 /// `POST /v1/apps/{app}/restore`.
 pub async fn start(
@@ -68,10 +78,10 @@ async fn restore(
         let problem = conflict(format!("the newest backup of volume {volume} is a dump"));
         return Err(problem.hint("load the dump into an empty volume, or restore a backup of the whole app"));
     }
-    if before.is_none() {
-        plan.spec = rialto_recovery::started(&plan.spec);
-    }
     audience.note(format!("{app} gets {}", plan.summary)).await;
+    if plan.changes_revision {
+        adapt_revision(api, app, &mut plan, before.as_ref().map(|before| &before.spec), audience).await?;
+    }
     let secrets = missing_secrets(api, app, &plan, audience).await?;
     let asked = (app.to_string(), Vec::from_iter(plan.volumes.keys().cloned()));
     for note in api.read(move |view| consequences(view, &asked.0, &asked.1)).await?? {
@@ -88,14 +98,55 @@ async fn restore(
         return Ok(RecoveryLine::Planned { from: plan.from });
     }
     require_upgraded_members(api, "the restore of a whole app").await?;
+    let asked = (app.to_string(), Vec::from_iter(plan.volumes.keys().cloned()));
+    let earlier = api.read(move |view| data_at_stop(view, &asked.0, &asked.1)).await?;
     let mut replaced = Vec::new();
-    match replace(api, app, &plan, (before.is_some(), secrets), &mut replaced, audience).await {
-        Ok(()) => Ok(RecoveryLine::Restored { undo: undo_command(api, app, &plan, before, &replaced) }),
+    match replace(api, app, &mut plan, (before.is_some(), secrets), &mut replaced, audience).await {
+        Ok(()) => Ok(RecoveryLine::Restored { undo: undo_command(api, app, &plan, before, &replaced, &earlier) }),
         Err(problem) => {
             let outcome = go_back(api, app, before, replaced, audience).await;
             Err(Problem::new(problem.body().code, sentence(&problem)).hint(outcome))
         }
     }
+}
+
+/// Keeps the present protection of the volumes, and says what the revision changes.
+async fn adapt_revision(
+    api: &Shared,
+    app: &str,
+    plan: &mut Plan,
+    present: Option<&AppSpec>,
+    audience: &Audience,
+) -> Result<(), Problem> {
+    let volumes = api.read(|view| view.volume_list().volumes).await?;
+    let block_size = |name: &Named| {
+        let volume = volumes.iter().find(|one| one.row.name == name.of(app))?;
+        Some(volume.mirror.as_ref()?.size)
+    };
+    plan.spec = with_present_storage(&plan.spec, present, block_size);
+    match present.map(|present| summary("", present, &plan.spec)) {
+        Some(changes) if changes.is_empty() => {}
+        Some(changes) => audience.note(format!("the revision changes{changes}")).await,
+        None => plan.spec = rialto_recovery::started(&plan.spec),
+    }
+    for job in jobs_that_run(&plan.spec, present) {
+        audience.note(format!("warning: the job {app}.{job} runs again, on the restored data")).await;
+    }
+    Ok(())
+}
+
+/// If the app is stopped, the snapshot with each volume's data from before the first restore since then. A restore that
+/// was interrupted has replaced only some volumes, and an undo must not return to that mixture.
+fn data_at_stop(view: View<'_>, app: &str, volumes: &[String]) -> BTreeMap<String, String> {
+    let is_stopped = view.app_spec(app).is_some_and(|spec| spec.services.values().all(|one| one.replicas == 0));
+    let history = view.history(app, false).filter(|_| is_stopped);
+    let Some(stop) = history.and_then(|mut history| history.revisions.pop()) else { return BTreeMap::new() };
+    let first = |name: &String| {
+        let mut rows = view.snapshot_list(name).ok()?.snapshots;
+        rows.retain(|row| row.origin == Origin::Restore.name() && !row.is_given_up && row.taken_at >= stop.at);
+        Some((name.clone(), rows.into_iter().min_by(|one, other| one.taken_at.cmp(&other.taken_at))?.id))
+    };
+    volumes.iter().filter_map(first).collect()
 }
 
 /// The secrets that only the backup has. One that is set keeps its value, which may have been rotated on purpose.
@@ -129,12 +180,15 @@ fn consequences(view: View<'_>, app: &str, volumes: &[String]) -> Result<Vec<Str
         let snapshots = view.snapshot_list(name).map(|list| list.snapshots).unwrap_or_default();
         let kept = snapshots.iter().filter(|row| row.origin == Origin::Restore.name() && !row.is_given_up).count();
         let bytes = view.backup_source(name).and_then(|source| source.last).map_or(0, |(_, bytes)| bytes);
+        if kept >= REPLACED_MAX {
+            let cli = cli_for(view.current_namespace());
+            let hint =
+                format!("delete one with `{cli} volume snapshot {name} --delete ID`, so that this one can be undone");
+            return Err(conflict(format!("volume {name} already keeps the data of {kept} restores")).hint(hint));
+        }
         notes.push(match view.volume(name, None) {
             Err(_) => format!("volume {name} is created"),
             Ok(at) if !at.reachable => format!("volume {name} is created again, because {} is down", at.machine),
-            Ok(_) if kept >= REPLACED_MAX => format!(
-                "warning: volume {name} is replaced for good, because it already keeps the data of {kept} restores"
-            ),
             Ok(_) if view.disk_room().is_some_and(|room| room <= bytes) => {
                 format!("warning: volume {name} may be replaced for good, because of the namespace's disk limit")
             }
@@ -149,7 +203,7 @@ fn consequences(view: View<'_>, app: &str, volumes: &[String]) -> Result<Vec<Str
 async fn replace(
     api: &Shared,
     app: &str,
-    plan: &Plan,
+    plan: &mut Plan,
     (exists, secrets): (bool, Secrets),
     replaced: &mut Vec<Replaced>,
     audience: &Audience,
@@ -163,7 +217,9 @@ async fn replace(
     }
     for (volume, from) in &plan.volumes {
         let place = steps::place(api, volume, None).await?;
-        replaced.push((volume.clone(), steps::restore_volume(api, place, (volume, from), audience).await?));
+        let existed = place.existing.is_some();
+        let kept = steps::restore_volume(api, place, (volume, from), plan.place_of(volume), audience).await?;
+        replaced.push(Replaced { volume: volume.clone(), existed, kept });
     }
     audience.note(format!("starting {app}")).await;
     if plan.changes_revision {
@@ -176,10 +232,21 @@ async fn replace(
     Ok(())
 }
 
-fn undo_command(api: &Shared, app: &str, plan: &Plan, before: Option<Before>, replaced: &[Replaced]) -> Option<String> {
+/// `None` if there is nothing to undo, or if some replaced data could not stay.
+fn undo_command(
+    api: &Shared,
+    app: &str,
+    plan: &Plan,
+    before: Option<Before>,
+    replaced: &[Replaced],
+    earlier: &BTreeMap<String, String>,
+) -> Option<String> {
     let cli = cli_for(api.namespace());
-    let revision = before?.revision.filter(|_| plan.changes_revision);
-    let snapshots: Vec<&str> = replaced.iter().filter_map(|(_, kept)| kept.as_deref()).collect();
+    let revision = before.and_then(|before| before.revision).filter(|_| plan.changes_revision);
+    let mut snapshots = Vec::new();
+    for one in replaced.iter().filter(|one| one.existed) {
+        snapshots.push(earlier.get(&one.volume).or(one.kept.as_ref())?.as_str());
+    }
     if snapshots.is_empty() {
         return revision.map(|revision| format!("{cli} rollback {app} --to {revision}"));
     }
@@ -196,7 +263,7 @@ async fn go_back(
     audience: &Audience,
 ) -> String {
     let mut mixed = Vec::new();
-    for (volume, kept) in replaced.into_iter().rev() {
+    for Replaced { volume, kept, .. } in replaced.into_iter().rev() {
         let Some(kept) = kept else {
             mixed.push(volume);
             continue;
@@ -231,7 +298,7 @@ async fn go_back(
 /// Returns a volume to the snapshot of its restore, and deletes the snapshots of both steps. A volume keeps only a few.
 async fn bring_back(api: &Shared, volume: &str, kept: String) -> Result<(), Problem> {
     let place = steps::place(api, volume, None).await?;
-    let of_return = steps::restore_volume(api, place, (volume, &kept), &Audience::default()).await?;
+    let of_return = steps::restore_volume(api, place, (volume, &kept), None, &Audience::default()).await?;
     for id in of_return.into_iter().chain([kept]) {
         let snapshot = Segments(volume.into(), id);
         // One that stays lapses like any other.

@@ -24,6 +24,7 @@ use crate::http::error::Problem;
 use crate::http::extract::{Json, NoOptions, Options, Segment};
 use crate::http::forward::error_response;
 use crate::http::principal::Identity;
+use crate::volume_backups::Place;
 use crate::{Shared, apps, volume_restores};
 
 const LINE_BYTES_MAX: usize = 64 << 10;
@@ -117,11 +118,13 @@ pub async fn restore_volume(
     api: &Shared,
     plan: RestorePlan,
     (of, from): (&str, &str),
+    place: Option<&Place>,
     audience: &Audience,
 ) -> Result<Option<String>, Problem> {
     let mut body = RestoreBody::new(from);
     body.from_volume = Some(of.into());
     body.machine = Some(plan.peer.hex());
+    body.from_target = place.cloned();
     body.reports_kept = true;
     let restoring = async {
         let name = Segment(plan.name.clone());

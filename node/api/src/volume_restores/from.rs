@@ -24,7 +24,7 @@ use crate::http::extract::{Json, NoOptions, Options, Segment};
 use crate::http::forward::{Duplex, encode};
 use crate::http::principal::Identity;
 use crate::tasks::session_client::SessionClient;
-use crate::volume_backups::open_backup;
+use crate::volume_backups::{Place, open_backup};
 use crate::volume_snapshots::{find_snapshot, open_snapshot, stream_progress};
 use crate::volumes::{reject_if_forwarded, send_json};
 
@@ -35,8 +35,8 @@ const TAIL_BYTES: usize = 32 << 10;
 /// What a restore reads.
 enum Source {
     Snapshot(SnapshotAt),
-    /// A volume's name, and the ID of one of its backups.
-    Backup(String, String),
+    /// A volume's name, the ID of one of its backups, and their place unless it is the usual one.
+    Backup(String, String, Option<Place>),
 }
 
 pub async fn restore(
@@ -54,13 +54,18 @@ pub async fn restore(
         None => api.clone(),
     };
     let permit = api.follower()?;
-    let plan = catching_up(&api, identity, || plan(&api, name.clone(), body.machine.clone())).await?;
+    let mut plan = catching_up(&api, identity, || plan(&api, name.clone(), body.machine.clone())).await?;
+    plan.keeps_empty = body.reports_kept;
     let source = match is_snapshot_id(&body.from) {
         true => {
             let find = || find_snapshot(&there, &body.from, body.from_volume.as_deref());
             Source::Snapshot(catching_up(&api, identity, find).await?)
         }
-        false => Source::Backup(body.from_volume.clone().unwrap_or_else(|| plan.name.clone()), body.from.clone()),
+        false => Source::Backup(
+            body.from_volume.clone().unwrap_or_else(|| plan.name.clone()),
+            body.from.clone(),
+            body.from_target.clone(),
+        ),
     };
     if plan.peer != api.me {
         reject_if_forwarded(&api, identity, &name)?;
@@ -103,11 +108,11 @@ async fn open(
             progress.expect(found.content_bytes);
             open_snapshot(api, found).await
         }
-        Source::Backup(volume, id) => {
+        Source::Backup(volume, id, place) => {
             let name = volume.clone();
             let last = api.read(move |view| view.backup_source(&name)?.last).await?;
             progress.expect(last.map_or(0, |(_, bytes)| bytes));
-            open_backup(api, volume, id).await
+            open_backup(api, volume, id, place.as_ref()).await
         }
     }
 }

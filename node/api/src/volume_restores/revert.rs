@@ -37,7 +37,7 @@ pub(super) async fn revert(
         for warning in &plan.warnings {
             client.note(format!("warning: {warning}")).await?;
         }
-        let undo = prepare_undo(api, &volume, &mut client).await?;
+        let undo = prepare_undo(api, plan, &volume, &mut client).await?;
         let row = found.row();
         client
             .note(format!("returning volume {} to snapshot {}, taken at {}", row.volume, row.id, row.taken_at))

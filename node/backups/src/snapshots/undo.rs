@@ -19,9 +19,14 @@ pub struct Undo {
 }
 
 impl Snapshots {
-    /// Prepares to keep the data of a volume that no task uses. Returns `None` if the volume is empty. It fails if the
-    /// data takes more than `room` bytes.
-    pub async fn prepare_undo(&self, volume: &Volume, room: Option<u64>) -> io::Result<Option<Undo>> {
+    /// Prepares to keep the data of a volume that no task uses. Returns `None` if the volume is empty, unless
+    /// `keeps_empty`. It fails if the data takes more than `room` bytes.
+    pub async fn prepare_undo(
+        &self,
+        volume: &Volume,
+        room: Option<u64>,
+        keeps_empty: bool,
+    ) -> io::Result<Option<Undo>> {
         let id = volume.id;
         let copies = self.copies_of(id);
         if let Some(copies) = copies {
@@ -29,7 +34,7 @@ impl Snapshots {
         }
         let this = self.clone();
         let (has_files, existing) = on_thread(move || Ok((has_files(&this.0.store.data(id)), this.list(id)))).await?;
-        if !has_files {
+        if !has_files && !keeps_empty {
             return Ok(None);
         }
         if existing.iter().filter(|snapshot| snapshot.origin == Origin::Restore).count() >= REPLACED_MAX {

@@ -1,5 +1,6 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use rialto_data::model::disk_use::DiskTargets;
 use rialto_test_support::poll;

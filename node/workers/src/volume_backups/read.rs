@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rialto_node_backups::restic::{Cause, Download, Inventory, Restic, VolumeArchive};
+use rialto_node_backups::restic::{Cause, Download, Inventory, Restic, Target, VolumeArchive};
 use rialto_node_base::background;
 use rialto_node_task::backup_source::Scratch;
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame, Open};
@@ -55,10 +55,12 @@ pub enum Purpose {
 }
 
 impl Opened {
-    /// `admit` gets the highest API role of the services that mount the volume, and may refuse the reader.
+    /// `place` replaces the volume's own target and secret. `admit` gets the highest API role of the services that mount
+    /// the volume, and may refuse the reader.
     pub async fn new(
         scoped: &Scoped,
         name: &str,
+        place: Option<(Target, String)>,
         purpose: Purpose,
         admit: impl FnOnce(Option<Role>) -> Result<(), Problem>,
     ) -> Result<Self, Problem> {
@@ -66,6 +68,7 @@ impl Opened {
             return Err(Problem::invalid(message).at("volume"));
         }
         let asked = name.to_string();
+        let is_own_target = place.is_none();
         let namespace = scoped.namespace().to_string();
         let found = scoped.read(move |view| {
             let held = view.volume(&asked, None).ok().map(|at| at.volume);
@@ -75,7 +78,10 @@ impl Opened {
                 made_at: 0,
                 given_up: false,
             });
-            let source = view.backup_source(unqualify(&volume.name).1)?;
+            let source = match place {
+                Some((target, secret)) => view.backup_source_at(unqualify(&volume.name).1, target, secret),
+                None => view.backup_source(unqualify(&volume.name).1)?,
+            };
             // A directory may exist only on the machine that wrote to it.
             let is_for_here = purpose == Purpose::Restore && source.repository.directory().is_none();
             let preferred = source.machine.as_deref().filter(|_| !is_for_here);
@@ -96,7 +102,7 @@ impl Opened {
             credentials: &credentials,
             read_only: true,
             // A misspelt name leaves no directory behind, and neither does a target that is not mounted.
-            creates_directory: exists && source.last.is_none(),
+            creates_directory: is_own_target && exists && source.last.is_none(),
         };
         let permit = scoped.backups.readers.take(scoped.namespace()).await;
         let may_stage = purpose == Purpose::Restore && plan.machine.0 == scoped.me;

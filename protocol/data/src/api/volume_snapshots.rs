@@ -63,14 +63,25 @@ pub struct RestoreBody {
     /// The machine for a volume that is new or whose machine is down, by name or id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<String>,
-    /// Adds the line `kept` to the response, if the restore keeps the data that it replaces.
+    /// The target from which a backup is read, and the name of its secret. The default is the volume's own target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from_target: Option<(String, String)>,
+    /// Adds the line `kept` to the response, if the restore keeps the data that it replaces. It then keeps an empty
+    /// volume too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reports_kept: bool,
 }
 
 impl RestoreBody {
     pub fn new(from: impl Into<String>) -> Self {
-        Self { from: from.into(), from_volume: None, from_namespace: None, machine: None, reports_kept: false }
+        Self {
+            from: from.into(),
+            from_volume: None,
+            from_namespace: None,
+            from_target: None,
+            machine: None,
+            reports_kept: false,
+        }
     }
 }
 

@@ -65,7 +65,8 @@ async fn recover(context: &Arc<Context>, turn: RecoveryTurn) -> Result<(), Probl
 
 async fn open(scoped: &Scoped, turn: &RecoveryTurn) -> Result<Box<dyn Duplex>, Problem> {
     if !turn.is_on_host {
-        return open_backup(Opened::new(scoped, &turn.plan.name, Purpose::Restore, |_| Ok(())).await?, LATEST).await;
+        return open_backup(Opened::new(scoped, &turn.plan.name, None, Purpose::Restore, |_| Ok(())).await?, LATEST)
+            .await;
     }
     let secret = scoped.secrets.read(qualify(scoped.namespace(), &turn.secret)).await?;
     let secret = secret.ok_or_else(|| Problem::not_found(format!("the backup's secret {}", turn.secret)))?;
