@@ -1,14 +1,18 @@
 //! Three machines whose volumes are on disks of their own, and the files that commands take.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use rialto_chaos::netns::{Lab, Machine, Output, run_within};
-use rialto_protocol::api::{VolumeRow, Volumes};
+use anyhow::{Context, Result, ensure};
+use rialto_chaos::netns::{Lab, Machine, Output, run, run_within};
+use rialto_protocol::api::{VolumeDetails, VolumeList};
 use serde_json::{Value, json};
 
 use super::checks::PATIENCE;
+use super::hints::Hint;
 use super::image::TAG;
 use super::model::Spec;
 use super::steps::Outage;
@@ -17,6 +21,10 @@ pub const MACHINES: usize = 3;
 pub const APP: &str = "shop";
 /// The exit code of a command whose timeout has expired.
 const TIMED_OUT: i32 = 6;
+/// The time that a command may take. An old restic repeats each failing read for a minute.
+const COMMAND_PATIENCE: Duration = Duration::from_secs(600);
+/// The state of a volume that was released or converted.
+pub const GIVEN_UP: &str = "given up";
 
 /// The name of a replica's volume.
 pub fn volume_name(slot: u32) -> String {
@@ -25,14 +33,18 @@ pub fn volume_name(slot: u32) -> String {
 
 pub struct Cluster {
     pub lab: Lab,
+    /// The hints that commands have printed, until a step takes them.
+    pub hints: RefCell<BTreeSet<Hint>>,
 }
 
 impl Cluster {
     pub fn new() -> Result<Self> {
-        let mut cluster = Self { lab: Lab::new(MACHINES)? };
+        let mut cluster = Self { lab: Lab::new(MACHINES)?, hints: RefCell::default() };
         let journal = format!("bind={}", cluster.path("journal").display());
+        let backups = format!("bind={}/*", cluster.path("backups").display());
+        fs::create_dir_all(cluster.path("empty"))?;
         // The rules under test do not concern the task network, which would take much of the CPU time.
-        cluster.lab.set_flags(&["--task-range", "none", "--dns", "none", "--allow", &journal]);
+        cluster.lab.set_flags(&["--task-range", "none", "--dns", "none", "--allow", &journal, "--allow", &backups]);
         for index in 0..MACHINES {
             let data = cluster.machine(index).data();
             fs::write(data.with_file_name("rialtod.toml"), "[registries]\ndefault = \"\"\n")?;
@@ -52,9 +64,14 @@ impl Cluster {
         self.lab.folder().join(name)
     }
 
-    /// Runs `rialto`. It is an error if the command waits until a timeout.
+    /// Runs `rialto` in a directory without an app file, and collects its hints. It is an error if the command waits
+    /// until a timeout.
     pub fn cli(&self, at: usize, arguments: &[&str]) -> Result<Output> {
-        let output = run_within(&mut self.machine(at).cli_command(arguments), PATIENCE)?;
+        let mut command = self.machine(at).cli_command(arguments);
+        let output = run_within(command.current_dir(self.path("empty")), COMMAND_PATIENCE)?;
+        self.hints
+            .borrow_mut()
+            .extend([&output.stdout, &output.stderr].into_iter().flat_map(|text| Hint::all_in(text)));
         ensure!(output.code != TIMED_OUT, "timed out: {output:?}");
         Ok(output)
     }
@@ -89,32 +106,53 @@ impl Cluster {
         let mut web = service("web", spec.web, &[&journal]);
         // On a slow host, a machine that only seems to be down must not lose its tasks.
         web["x-rialto"] = json!({"lost_after": "10m"});
+        let data = match spec.is_mirrored {
+            true => json!({"per_replica": true, "copies": 2, "size": "256m"}),
+            false => json!({"per_replica": true}),
+        };
         json!({
             "name": APP,
             "services": {
                 "db": service("db", spec.db, &[&journal, "data:/data"]),
                 "web": web,
             },
-            "volumes": {"data": {"x-rialto": {"per_replica": true}}},
+            "volumes": {"data": {"x-rialto": data}},
             "secrets": {"key": {"file": self.path("key")}},
         })
     }
 
-    /// The copy of a replica's volume that its tasks use, as a peer lists it.
-    pub fn volume(&self, at: usize, slot: u32) -> Result<VolumeRow> {
-        let mut rows = self.machine(at).api::<Volumes>("/v1/volumes")?.volumes;
-        rows.retain(|row| row.name == volume_name(slot) && row.state != "given up");
-        ensure!(rows.len() == 1, "m{} lists {rows:?} for {}", at + 1, volume_name(slot));
-        Ok(rows.remove(0))
+    pub fn volumes(&self, at: usize) -> Result<Vec<VolumeDetails>> {
+        Ok(self.machine(at).api::<VolumeList>("/v1/volumes")?.volumes)
     }
 
-    /// Reads the records of a volume from its machine's disk.
-    pub fn stored_records(&self, volume: &VolumeRow) -> String {
-        let file = self.lab.index_of(&volume.machine).map(|at| self.disk(at).join(&volume.id).join("data/records"));
-        file.and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default()
+    /// The volume that a replica's tasks use, as a peer lists it.
+    pub fn volume(&self, at: usize, slot: u32) -> Result<VolumeDetails> {
+        let mut volumes = self.volumes(at)?;
+        volumes.retain(|volume| volume.row.name == volume_name(slot) && volume.row.state != GIVEN_UP);
+        ensure!(volumes.len() == 1, "m{} lists {volumes:?} for {}", at + 1, volume_name(slot));
+        Ok(volumes.remove(0))
     }
 
-    fn disk(&self, index: usize) -> PathBuf {
+    pub fn index_of(&self, machine: &str) -> Result<usize> {
+        self.lab.index_of(machine).with_context(|| format!("unknown machine {machine}"))
+    }
+
+    /// Returns a directory with the files of a volume. That of a plain volume is on its machine's disk. The files of a
+    /// mirror are inside an image, so the peer `at` exports them.
+    pub fn files_of(&self, at: usize, volume: &VolumeDetails) -> Result<PathBuf> {
+        if volume.mirror.is_none() {
+            return Ok(self.disk(self.index_of(&volume.row.machine)?).join(&volume.row.id).join("data"));
+        }
+        let archive = self.path("export.tar").display().to_string();
+        let directory = self.path("export");
+        fs::remove_dir_all(&directory).ok();
+        fs::create_dir(&directory)?;
+        self.done(at, &["volume", "backup", &volume.row.id, &archive])?;
+        run("tar", &["-xf", &archive, "-C", &directory.to_string_lossy()])?;
+        Ok(directory)
+    }
+
+    pub fn disk(&self, index: usize) -> PathBuf {
         self.path(&format!("disk-{}", index + 1))
     }
 

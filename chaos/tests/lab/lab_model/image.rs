@@ -19,7 +19,9 @@ pub fn build(folder: &Path, number: u32, is_damaged: bool) -> Result<PathBuf> {
         let busybox = std::env::split_paths(&path).map(|directory| directory.join("busybox")).find(|at| at.exists());
         fs::create_dir_all(base.join("bin"))?;
         fs::copy(busybox.context("busybox is missing; scripts/setup installs it")?, base.join("bin/busybox"))?;
-        ["sh", "mkfifo", "truncate"].iter().try_for_each(|name| symlink("busybox", base.join("bin").join(name)))?;
+        ["sh", "mkfifo", "sync", "truncate"]
+            .iter()
+            .try_for_each(|name| symlink("busybox", base.join("bin").join(name)))?;
         fs::write(base.join("task.sh"), include_str!("task.sh"))?;
     }
     fs::create_dir_all(top.join("cache"))?;

@@ -7,6 +7,13 @@
 //! |---|---|
 //! | `steps` | Draws the steps of a seed |
 //! | `perform` | Runs a step, checks what its command claims, and updates the model |
+//! | `restores` | The steps with tar archives, and what all restores have in common |
+//! | `snapshots` | The steps with snapshots |
+//! | `repositories` | The steps with restic's backups, and the damage to their repositories |
+//! | `mirrors` | The steps that convert, switch and fail over mirrors |
+//! | `troubles` | The situations in which Rialto prints hints |
+//! | `hints` | Finds the commands that Rialto suggests, and reads what they say about data |
+//! | `obey` | Runs those commands, and checks that they lose no other data |
 //! | `model` | The expected state, and the rules for each start and each write of a task |
 //! | `checks` | Compares the tasks, the peers and the disks with the model after each step |
 //! | `cluster` | The machines, their disks and the app files |
@@ -15,21 +22,29 @@
 
 mod checks;
 mod cluster;
+mod hints;
 mod image;
 mod journal;
+mod mirrors;
 mod model;
+mod obey;
 mod perform;
+mod repositories;
+mod restores;
+mod snapshots;
 mod steps;
+mod troubles;
 
 use std::ops::Range;
+use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use rialto_chaos::netns::can_mirror;
+
 use crate::require_lab;
 use perform::Sequence;
-
-/// The default length of a sequence. It has every kind of step.
-const STEPS: usize = 30;
+use steps::Turn;
 
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
@@ -40,19 +55,22 @@ fn a_fixed_sequence_loses_nothing_and_misreports_nothing() {
     if !require_lab() {
         return;
     }
-    run_all(1..2, STEPS, 1, Duration::MAX);
+    println!("{}", run("the fixed sequence", steps::fixed()).unwrap_or_else(|report| panic!("{report}")));
 }
 
 #[test]
 #[ignore = "takes an hour"]
 fn random_sequences_lose_nothing_and_misreport_nothing() {
-    if !require_lab() {
+    if Command::new("restic").arg("version").output().is_err() {
+        return rialto_test_support::skip("restic is missing; scripts/setup installs it");
+    }
+    if can_mirror().map_err(rialto_test_support::skip_without_external_data).is_err() || !require_lab() {
         return;
     }
     let first = setting("RIALTO_MODEL_SEED").unwrap_or(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs());
     let sequences = setting("RIALTO_MODEL_SEQUENCES");
     let minutes = setting("RIALTO_MODEL_MINUTES").or(sequences.is_none().then_some(60));
-    let steps = setting("RIALTO_MODEL_STEPS").map_or(STEPS, |steps| steps as usize);
+    let steps = setting("RIALTO_MODEL_STEPS").map_or(steps::ROUND, |steps| steps as usize);
     run_all(
         first..first.saturating_add(sequences.unwrap_or(u64::MAX)),
         steps,
@@ -69,8 +87,14 @@ fn run_all(seeds: Range<u64>, steps: usize, jobs: u64, duration: Duration) {
         for _ in 0..jobs {
             scope.spawn(|| {
                 while let Some(seed) = next() {
-                    let outcome = run(seed, steps);
-                    println!("{}", outcome.as_ref().unwrap_or_else(|report| report));
+                    let outcome = run(&format!("seed {seed}"), steps::draw(seed).take(steps));
+                    match &outcome {
+                        Ok(summary) => println!("{summary}"),
+                        Err(report) => println!(
+                            "{report}repeat it with: make model RIALTO_MODEL_SEED={seed} RIALTO_MODEL_SEQUENCES=1 \
+                             RIALTO_MODEL_STEPS={steps}\n"
+                        ),
+                    }
                     outcomes.lock().unwrap().push((seed, outcome.is_ok()));
                 }
             });
@@ -83,21 +107,23 @@ fn run_all(seeds: Range<u64>, steps: usize, jobs: u64, duration: Duration) {
 }
 
 /// Runs one sequence. Returns a summary, or the report of its failure.
-fn run(seed: u64, length: usize) -> Result<String, String> {
+fn run(name: &str, turns: impl Iterator<Item = Turn>) -> Result<String, String> {
     let began = Instant::now();
-    let mut sequence = Sequence::new().map_err(|error| format!("seed {seed} FAILED without a cluster: {error:#}"))?;
+    let mut sequence = Sequence::new().map_err(|error| format!("{name} FAILED without a cluster: {error:#}\n"))?;
     let mut listing = String::new();
     let outcome = sequence.set_up().and_then(|()| {
-        (1..).zip(steps::draw(seed).take(length)).try_for_each(|(number, (at, step))| {
-            listing += &format!("{number:>4} {:>6.1} s  at m{}  {step:?}\n", began.elapsed().as_secs_f64(), at + 1);
-            sequence.perform(at, step)
+        (1..).zip(turns).try_for_each(|(number, turn)| {
+            let seconds = began.elapsed().as_secs_f64();
+            let twice = if turn.repeats { ", twice" } else { "" };
+            listing += &format!("{number:>4} {seconds:>6.1} s  at m{}  {:?}{twice}\n", turn.at + 1, turn.step);
+            sequence.perform(turn)
         })
     });
+    let remarks: String = sequence.remarks.iter().map(|remark| format!("\n    {remark}")).collect();
     match outcome {
-        Ok(()) => Ok(format!("seed {seed} passed in {} s", began.elapsed().as_secs())),
+        Ok(()) => Ok(format!("{name} passed in {} s{remarks}", began.elapsed().as_secs())),
         Err(error) => Err(format!(
-            "{}\nseed {seed} FAILED in the last of these steps:\n{listing}{error:#}\nrepeat it with: make model \
-             RIALTO_MODEL_SEED={seed} RIALTO_MODEL_SEQUENCES=1 RIALTO_MODEL_STEPS={length}\n",
+            "{}--- remarks:{remarks}\n\n{name} FAILED in the last of these steps:\n{listing}{error:#}\n",
             sequence.describe()
         )),
     }

@@ -41,6 +41,8 @@ pub struct Spec {
     pub version: u32,
     pub db: u32,
     pub web: u32,
+    /// Whether the named volumes have two copies.
+    pub is_mirrored: bool,
 }
 
 impl Spec {
@@ -68,6 +70,14 @@ impl Spec {
     }
 }
 
+/// A snapshot that a user has asked for. It stays until a command deletes it or its volume.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    pub id: String,
+    pub slot: u32,
+    pub volume_id: String,
+}
+
 #[derive(Debug, Default)]
 pub struct Model {
     pub spec: Spec,
@@ -80,9 +90,20 @@ pub struct Model {
     pub imported: u32,
     /// The number of records in each replica's named volume.
     pub records: BTreeMap<u32, i64>,
-    /// The same for each replica's last backup.
-    pub backups: BTreeMap<u32, i64>,
-    /// The machine of each replica's named volume.
+    /// The same for the copies of mirrors that have fallen behind.
+    pub mirrored: BTreeMap<u32, i64>,
+    /// The same for each replica's last archive.
+    pub archives: BTreeMap<u32, i64>,
+    /// The same for each snapshot and each backup, by ID. That includes the snapshots that undo a restore.
+    pub saved: BTreeMap<String, i64>,
+    /// The requested snapshots that must exist, oldest first.
+    pub snapshots: Vec<Snapshot>,
+    /// The ID of each replica's last requested backup.
+    pub backups: BTreeMap<u32, String>,
+    /// A replica and the number of records that a command has just given its volume. The journal may still have unread
+    /// writes from before that command.
+    pub replacement: Option<(u32, i64)>,
+    /// The machine of each replica's named volume, or of its primary copy.
     pub homes: BTreeMap<u32, usize>,
     /// The number of records that each slot has left in the image's `VOLUME` on each machine.
     pub caches: BTreeMap<(Slot, usize), i64>,
@@ -96,6 +117,7 @@ impl Model {
     /// The slots that must have a task now.
     pub fn running(&self) -> Vec<Slot> {
         let waits = |slot: &Slot| match slot {
+            (Service::Db, _) if self.spec.is_mirrored => false,
             (Service::Db, number) => {
                 self.homes.get(number).is_some_and(|home| [self.drained, self.off].contains(&Some(*home)))
             }
@@ -111,6 +133,9 @@ impl Model {
     pub fn started(&mut self, process: &Process) -> Result<()> {
         let (Process { slot, machine, secret, data, cache, .. }, (old_spec, old_secret)) = (*process, self.settled);
         if let (Service::Db, number) = slot {
+            if self.replacement.take_if(|replacement| *replacement == (number, data)).is_some() {
+                self.records.insert(number, data);
+            }
             let written = self.records(number);
             ensure!(data == written, "{slot:?} started on {data} records, but its volume had {written}");
         }

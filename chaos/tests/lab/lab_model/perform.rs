@@ -1,23 +1,20 @@
 //! Runs the steps of a sequence. Each checks what its commands claim, and updates the model.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 
-use anyhow::{Context, Result, ensure};
-use rialto_chaos::netns::run;
-use rialto_protocol::api::{ImageRow, Status, Tasks};
+use anyhow::{Result, ensure};
+use rialto_protocol::api::{ImageRow, MoveState, Status, Tasks, VolumeMoves};
 use serde_json::{Value, json};
 
 use super::cluster::{APP, Cluster, MACHINES, volume_name};
 use super::image::{self, TAG};
 use super::journal::{Journal, Process};
-use super::model::{Model, REPLICAS_MAX, Service, Spec, records_text};
-use super::steps::{Mistake, Outage, Step};
+use super::model::{Model, REPLICAS_MAX, Service, Spec};
+use super::steps::{Mistake, Outage, Step, Turn};
 
 /// A port that another app publishes.
 const TAKEN_PORT: &str = "8000:80";
-/// A backup that is larger than this has lost the hole that `task.sh` makes.
-const BACKUP_BYTES_MAX: u64 = 1 << 20;
 
 /// A cluster and its model.
 pub struct Sequence {
@@ -26,6 +23,10 @@ pub struct Sequence {
     pub model: Model,
     /// The digest of the last imported build.
     pub digest: String,
+    /// Whether the current step repeats its commands.
+    pub repeats: bool,
+    /// What the steps have found to do, for the summary: the hints that they have obeyed, and the effects of damage.
+    pub remarks: BTreeSet<String>,
     /// The last number that was given to a build, a version or a secret.
     counter: u32,
 }
@@ -34,7 +35,15 @@ impl Sequence {
     pub fn new() -> Result<Self> {
         let cluster = Cluster::new()?;
         let journal = Journal::new(cluster.path("journal"))?;
-        Ok(Self { cluster, journal, model: Model::default(), digest: String::new(), counter: 0 })
+        Ok(Self {
+            cluster,
+            journal,
+            model: Model::default(),
+            digest: String::new(),
+            repeats: false,
+            remarks: BTreeSet::new(),
+            counter: 0,
+        })
     }
 
     /// Deploys the app with all replicas, and another app that only holds a port.
@@ -49,29 +58,52 @@ impl Sequence {
         self.check()
     }
 
-    pub fn perform(&mut self, at: usize, step: Step) -> Result<()> {
+    pub fn perform(&mut self, Turn { step, at, repeats }: Turn) -> Result<()> {
+        self.repeats = repeats;
         let before = self.journal.alive();
+        let is_mirrored = self.model.spec.is_mirrored;
         match step {
             Step::Deploy { db, web, changes_secret } => self.deploy(at, db, web, changes_secret),
             Step::Migrate { succeeds } => self.migrate(at, succeeds),
             Step::Import => self.import(at),
-            Step::Collect { unused: false } => self.cluster.done(at, &["image", "gc"]).map(drop),
-            Step::Collect { unused: true } => self.cluster.done(at, &["image", "gc", "--unused", "1s"]).map(drop),
+            Step::Collect { unused: false } => self.change(at, &["image", "gc"]).map(drop),
+            Step::Collect { unused: true } => self.change(at, &["image", "gc", "--unused", "1s"]).map(drop),
             Step::Rollback { changes } => self.rollback(at, changes),
             Step::Scale { service, replicas } => self.scale(at, service, replicas),
             Step::Stop(service) => self.stop(at, service),
             Step::Restart(service) => self.restart(at, service),
             Step::Drain { slot, moves_volumes, waits } => self.drain(at, slot, moves_volumes, waits),
             Step::Undrain => self.undrain(at),
-            Step::Backup { slot } => self.backup(at, slot),
-            Step::Restore { slot, is_truncated } => self.restore(at, slot, is_truncated),
+            Step::Archive { slot } => self.take_archive(at, slot),
+            Step::RestoreArchive { slot, is_truncated } => self.restore_archive(at, slot, is_truncated),
+            Step::RestoreElsewhere { slot } if is_mirrored => self.fail_over(at, slot, Outage::PowerFailure),
             Step::RestoreElsewhere { slot } => self.restore_elsewhere(at, slot),
             Step::Reboot { machine, after } => self.reboot(machine, after, true),
+            Step::RebootWithoutDisk { slot, .. } if is_mirrored => {
+                self.reboot(self.model.homes[&slot], Outage::PowerFailure, true)
+            }
             Step::RebootWithoutDisk { slot, mounts_late } => self.reboot_without_disk(at, slot, mounts_late),
             Step::Fail(mistake) => self.fail(at, mistake),
+            Step::Convert { is_mirrored } => self.convert(at, is_mirrored),
+            Step::Promote { slot } => self.promote(at, slot),
+            Step::FailOver { slot, after } => self.fail_over(at, slot, after),
+            Step::Snapshot { slot } => self.take_snapshot(at, slot).map(drop),
+            Step::DeleteSnapshot { slot } => self.delete_one_snapshot(at, slot),
+            Step::RestoreSnapshot { slot, undoes } => self.restore_snapshot(at, slot, undoes),
+            Step::Backup { slot } => self.back_up(at, slot),
+            Step::RestoreBackup { slot, names_id, damage } => self.restore_backup(at, slot, names_id, damage),
+            Step::Obey { slot, trouble, order } => self.obey_in(at, slot, trouble, order),
         }?;
         self.check()?;
-        if let Step::Migrate { .. } | Step::Import | Step::Collect { .. } | Step::Backup { .. } | Step::Fail(_) = step {
+        if let Step::Migrate { .. }
+        | Step::Import
+        | Step::Collect { .. }
+        | Step::Archive { .. }
+        | Step::Snapshot { .. }
+        | Step::DeleteSnapshot { .. }
+        | Step::Backup { .. }
+        | Step::Fail(_) = step
+        {
             ensure!(before.keys().eq(self.journal.alive().keys()), "the step restarted a task");
         }
         Ok(())
@@ -99,8 +131,19 @@ impl Sequence {
         self.counter
     }
 
+    /// Runs a command that deletes, replaces or switches something. It must succeed, and returns what it printed. A
+    /// repetition may fail. The model ignores it, so the checks notice any effect.
+    pub fn change(&self, at: usize, arguments: &[&str]) -> Result<String> {
+        let printed = self.cluster.done(at, arguments)?;
+        if self.repeats {
+            let again = self.cluster.cli(at, arguments)?;
+            ensure!(again.code == 0 || !again.stderr.is_empty(), "the repetition fails without a reason: {again:?}");
+        }
+        Ok(printed)
+    }
+
     /// Records the revision that a command has made.
-    fn changed(&mut self, at: usize, spec: Spec) -> Result<()> {
+    pub fn changed(&mut self, at: usize, spec: Spec) -> Result<()> {
         let revision = self.last_change(at)?;
         if self.model.history.last().is_none_or(|(last, _)| *last != revision) {
             self.model.history.push((revision, spec));
@@ -110,16 +153,16 @@ impl Sequence {
     }
 
     /// Fails if a process is alive that a command has just reported as ended.
-    fn ensure_ended(&self, printed: &str, is_meant: impl Fn(&str, &Process) -> bool) -> Result<()> {
+    pub fn ensure_ended(&self, printed: &str, is_meant: impl Fn(&str, &Process) -> bool) -> Result<()> {
         let alive = self.journal.alive().into_iter().find(|(id, process)| is_meant(id, process));
         ensure!(alive.is_none(), "{alive:?} is alive after the command printed {printed:?}");
         Ok(())
     }
 
-    fn locate_volumes(&mut self, at: usize) -> Result<()> {
+    pub fn locate_volumes(&mut self, at: usize) -> Result<()> {
         for slot in 1..=REPLICAS_MAX {
-            let machine = self.cluster.volume(at, slot)?.machine;
-            self.model.homes.insert(slot, self.cluster.lab.index_of(&machine).context("unknown machine")?);
+            let machine = self.cluster.volume(at, slot)?.row.machine;
+            self.model.homes.insert(slot, self.cluster.index_of(&machine)?);
         }
         Ok(())
     }
@@ -133,7 +176,7 @@ impl Sequence {
     }
 
     /// Makes a replica run, and returns its machine.
-    fn run_replica(&mut self, at: usize, slot: u32) -> Result<usize> {
+    pub fn run_replica(&mut self, at: usize, slot: u32) -> Result<usize> {
         self.undrain(at)?;
         if self.model.spec.db < slot {
             self.scale(at, Service::Db, slot)?;
@@ -143,13 +186,18 @@ impl Sequence {
     }
 
     fn deploy(&mut self, at: usize, db: u32, web: u32, changes_secret: bool) -> Result<()> {
+        self.deploy_spec(at, Spec { db, web, ..self.model.spec }, changes_secret)
+    }
+
+    /// Deploys `spec` with the last build and a new version.
+    pub fn deploy_spec(&mut self, at: usize, spec: Spec, changes_secret: bool) -> Result<()> {
         self.free_volumes(at)?;
-        let spec = Spec { build: self.model.imported, version: self.next_number(), db, web };
+        let spec = Spec { build: self.model.imported, version: self.next_number(), ..spec };
         if changes_secret {
             self.model.secret = self.next_number();
         }
         let file = self.cluster.app_file(&self.cluster.app(spec), self.model.secret)?;
-        let printed = self.cluster.done(at, &["deploy", "-f", &file])?;
+        let printed = self.change(at, &["deploy", "-f", &file])?;
         let rows = self.cluster.machine(at).api::<Tasks>(&format!("/v1/tasks?app={APP}"))?.tasks;
         let running = rows.iter().filter(|row| row.state == "running" && !row.outdated).count();
         ensure!(running >= spec.slots().len(), "{running} tasks run after the deploy printed {printed:?}");
@@ -191,23 +239,24 @@ impl Sequence {
         self.free_volumes(at)?;
         let history = &self.model.history;
         let (revision, spec) = history[history.len().saturating_sub(changes + 1)].clone();
-        match changes == 1 && history.len() > 1 {
+        // Without `--to`, a second rollback is meant to undo the first.
+        match changes == 1 && history.len() > 1 && !self.repeats {
             true => self.cluster.done(at, &["rollback", APP]),
-            false => self.cluster.done(at, &["rollback", APP, "--to", &revision]),
+            false => self.change(at, &["rollback", APP, "--to", &revision]),
         }?;
         self.changed(at, spec)
     }
 
-    fn scale(&mut self, at: usize, service: Service, replicas: u32) -> Result<()> {
+    pub fn scale(&mut self, at: usize, service: Service, replicas: u32) -> Result<()> {
         if service == Service::Db && replicas > 0 {
             self.free_volumes(at)?;
         }
-        self.cluster.done(at, &["scale", &format!("{}={replicas}", target(Some(service)))])?;
+        self.change(at, &["scale", &format!("{}={replicas}", target(Some(service)))])?;
         self.changed(at, self.model.spec.with_replicas(service, replicas))
     }
 
     fn stop(&mut self, at: usize, service: Option<Service>) -> Result<()> {
-        let printed = self.cluster.done(at, &["stop", &target(service)])?;
+        let printed = self.change(at, &["stop", &target(service)])?;
         let stopped = Service::ALL.into_iter().filter(|one| service.is_none_or(|meant| meant == *one));
         let spec = stopped.fold(self.model.spec, |spec, service| spec.with_replicas(service, 0));
         self.changed(at, spec)?;
@@ -228,102 +277,46 @@ impl Sequence {
         self.undrain(at)?;
         let machine = self.model.homes[&slot];
         let has_replica = (1..=self.model.spec.db).any(|slot| self.model.homes[&slot] == machine);
+        let stops_replica = has_replica && !self.model.spec.is_mirrored;
+        if moves_volumes && !self.model.spec.is_mirrored {
+            self.delete_snapshots_on(at, machine)?;
+        }
         let mut command = vec!["machine", "drain", self.cluster.machine(machine).name()];
         command.extend(moves_volumes.then_some("--move-volumes"));
         command.extend(waits.then_some("--wait"));
-        let printed = self.cluster.done(at, &command)?;
+        let printed = self.change(at, &command)?;
         self.model.drained = Some(machine);
         if waits {
             self.ensure_ended(&printed, |_, process| process.machine == machine)?;
         }
         if !moves_volumes {
-            ensure!(!has_replica || printed.contains("volume"), "the drain stops a replica, but printed {printed:?}");
+            ensure!(!stops_replica || printed.contains("volume"), "the drain stops a replica, but printed {printed:?}");
             return Ok(());
         }
         self.wait_for("the volumes to leave the machine", |sequence| {
             (1..=REPLICAS_MAX).try_for_each(|slot| {
-                let volume = sequence.cluster.volume(at, slot)?;
+                let volume = sequence.cluster.volume(at, slot)?.row;
                 ensure!(sequence.cluster.lab.index_of(&volume.machine) != Some(machine), "{volume:?} is still there");
                 Ok(())
             })
         })?;
+        self.wait_for_moves(at)?;
         self.locate_volumes(at)
     }
 
-    fn undrain(&mut self, at: usize) -> Result<()> {
+    pub fn wait_for_moves(&mut self, at: usize) -> Result<()> {
+        self.wait_for("the end of the moves", |sequence| {
+            let moves = sequence.cluster.machine(at).api::<VolumeMoves>("/v1/volume-moves")?.moves;
+            let open = moves.iter().find(|row| !matches!(row.state, MoveState::Done | MoveState::Failed));
+            ensure!(open.is_none(), "{open:?} continues");
+            Ok(())
+        })
+    }
+
+    pub fn undrain(&mut self, at: usize) -> Result<()> {
         let Some(machine) = self.model.drained.take() else { return Ok(()) };
-        self.cluster.done(at, &["machine", "undrain", self.cluster.machine(machine).name()])?;
+        self.change(at, &["machine", "undrain", self.cluster.machine(machine).name()])?;
         self.check()
-    }
-
-    fn archive(&self, slot: u32) -> String {
-        self.cluster.path(&format!("backup-{slot}.tar")).display().to_string()
-    }
-
-    fn backup(&mut self, at: usize, slot: u32) -> Result<()> {
-        let (archive, count) = (self.archive(slot), self.model.records(slot));
-        self.cluster.done(at, &["volume", "backup", &volume_name(slot), &archive])?;
-        let file = fs::metadata(&archive)?;
-        ensure!(file.mode() & 0o077 == 0, "the backup has the mode {:o}", file.mode());
-        ensure!(file.len() < BACKUP_BYTES_MAX, "the backup of a sparse file has {} bytes", file.len());
-        let saved = run("tar", &["-xOf", &archive, "--wildcards", "*records"])?.stdout;
-        ensure!(saved == records_text(slot, count), "the backup holds {saved:?} instead of {count} records");
-        self.model.backups.insert(slot, count);
-        Ok(())
-    }
-
-    /// Takes a backup if there is none, and lets the replica write past it.
-    fn have_backup(&mut self, at: usize, slot: u32) -> Result<()> {
-        if self.model.backups.contains_key(&slot) {
-            return Ok(());
-        }
-        self.backup(at, slot)?;
-        self.check()
-    }
-
-    /// Scales a replica away, restores its volume without a pause, and scales it back.
-    fn restore(&mut self, at: usize, slot: u32, is_truncated: bool) -> Result<()> {
-        self.have_backup(at, slot)?;
-        let (replicas, name, archive) = (self.model.spec.db, volume_name(slot), self.archive(slot));
-        if replicas >= slot {
-            self.scale(at, Service::Db, slot - 1)?;
-        }
-        if is_truncated {
-            let part = self.cluster.path("truncated.tar");
-            fs::write(&part, &fs::read(&archive)?[..1300])?;
-            let output = self.cluster.cli(at, &["volume", "restore", &name, &part.to_string_lossy()])?;
-            ensure!(output.code != 0, "a truncated archive was restored: {output:?}");
-        } else {
-            let printed = self.cluster.done(at, &["volume", "restore", &name, &archive])?;
-            self.ensure_ended(&printed, |_, process| process.slot == (Service::Db, slot))?;
-            self.journal.read(&mut self.model)?;
-            self.model.records.insert(slot, self.model.backups[&slot]);
-        }
-        self.check()?;
-        self.scale(at, Service::Db, replicas)
-    }
-
-    fn restore_elsewhere(&mut self, at: usize, slot: u32) -> Result<()> {
-        let lost = self.run_replica(at, slot)?;
-        self.have_backup(at, slot)?;
-        let (old, count) = (self.cluster.volume(at, slot)?, self.model.records(slot));
-        self.cluster.power_off(lost, Outage::PowerFailure)?;
-        self.model.off = Some(lost);
-        self.check()?;
-
-        let (at, heir) = (if at == lost { (lost + 2) % MACHINES } else { at }, (lost + 1) % MACHINES);
-        let machine = self.cluster.machine(heir).name();
-        self.cluster.done(at, &["volume", "restore", &old.name, &self.archive(slot), "--machine", machine])?;
-        self.model.records.insert(slot, self.model.backups[&slot]);
-        self.model.homes.insert(slot, heir);
-        self.check()?;
-
-        self.cluster.boot(lost, true)?;
-        self.model.off = None;
-        self.check()?;
-        let stored = self.cluster.stored_records(&old);
-        ensure!(stored == records_text(slot, count), "the old copy holds {stored:?} instead of {count} records");
-        self.cluster.done(at, &["volume", "rm", &old.name, "--machine", &old.machine]).map(drop)
     }
 
     fn reboot(&mut self, machine: usize, after: Outage, has_disk: bool) -> Result<()> {
@@ -348,7 +341,7 @@ impl Sequence {
     }
 
     fn fail(&mut self, at: usize, mistake: Mistake) -> Result<()> {
-        let (before, number) = (self.snapshot(at)?, self.next_number());
+        let (before, number) = (self.settings(at)?, self.next_number());
         let mut app = self.cluster.app(Spec { version: number, db: 1, web: 1, ..self.model.spec });
         let web = &mut app["services"]["web"];
         match mistake {
@@ -378,7 +371,7 @@ impl Sequence {
             }
             Mistake::RemoveMountedVolume => self.refuse(at, &["volume", "rm", &volume_name(1)])?,
         }
-        let after = self.snapshot(at)?;
+        let after = self.settings(at)?;
         ensure!(before == after, "a failed command changed\n{before}\ninto\n{after}");
         Ok(())
     }
@@ -390,7 +383,7 @@ impl Sequence {
     }
 
     /// Runs a command that must fail with a message.
-    fn refuse(&self, at: usize, arguments: &[&str]) -> Result<()> {
+    pub fn refuse(&self, at: usize, arguments: &[&str]) -> Result<()> {
         let output = self.cluster.cli(at, arguments)?;
         ensure!(output.code != 0 && !output.stderr.is_empty(), "the command must fail and say why: {output:?}");
         Ok(())

@@ -5,7 +5,11 @@ use rialto_sim::rng::SimRng;
 use super::cluster::MACHINES;
 use super::model::{REPLICAS_MAX, Service};
 
-/// A step first meets its own preconditions. For example, a restore takes a backup if there is none.
+/// The length of a round, which has every kind of step.
+pub const ROUND: usize = 45;
+const REPEAT_CHANCE: f64 = 0.3;
+
+/// A step first meets its own preconditions. For example, a restore takes a snapshot if there is none.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
     /// Deploys a new version of both services.
@@ -40,14 +44,15 @@ pub enum Step {
         waits: bool,
     },
     Undrain,
-    Backup {
+    /// Saves a volume as a tar archive.
+    Archive {
         slot: u32,
     },
-    Restore {
+    RestoreArchive {
         slot: u32,
         is_truncated: bool,
     },
-    /// Powers off the machine of a replica, and restores its volume on another.
+    /// Powers off the machine of a replica, and restores its volume on another. A mirror fails over instead.
     RestoreElsewhere {
         slot: u32,
     },
@@ -56,12 +61,88 @@ pub enum Step {
         after: Outage,
     },
     /// Boots the machine of a replica without the disk of its volumes. The disk returns later, or at the next boot.
+    /// The machine of a mirror keeps its disk.
     RebootWithoutDisk {
         slot: u32,
         mounts_late: bool,
     },
     /// Runs a command that must fail.
     Fail(Mistake),
+    /// Deploys the app with or without `copies: 2`.
+    Convert {
+        is_mirrored: bool,
+    },
+    /// Makes the other copy of a mirror its primary.
+    Promote {
+        slot: u32,
+    },
+    /// Powers off the machine of a mirror's primary until the replica has written to the other copy.
+    FailOver {
+        slot: u32,
+        after: Outage,
+    },
+    Snapshot {
+        slot: u32,
+    },
+    DeleteSnapshot {
+        slot: u32,
+    },
+    /// With `undoes`, it then runs the command that the restore has printed.
+    RestoreSnapshot {
+        slot: u32,
+        undoes: bool,
+    },
+    /// Backs a volume up to its restic repository.
+    Backup {
+        slot: u32,
+    },
+    RestoreBackup {
+        slot: u32,
+        names_id: bool,
+        damage: Option<Damage>,
+    },
+    /// Causes trouble for a replica, and runs the commands that Rialto suggests. `order` is the seed of their order.
+    Obey {
+        slot: u32,
+        trouble: Option<Trouble>,
+        order: u64,
+    },
+}
+
+/// A step, and how to run its commands.
+#[derive(Clone, Copy, Debug)]
+pub struct Turn {
+    pub step: Step,
+    /// The machine that takes the commands.
+    pub at: usize,
+    /// Whether each command that deletes, replaces or switches something runs twice.
+    pub repeats: bool,
+}
+
+/// Damage to a repository. The numbers select a file and a place in it, modulo their counts.
+#[derive(Clone, Copy, Debug)]
+pub struct Damage {
+    pub harm: Harm,
+    pub file: u16,
+    pub place: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Harm {
+    FlipBit,
+    Truncate,
+    Delete,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trouble {
+    MachineDown,
+    /// The directory of a plain volume is gone after a reboot.
+    LostDirectory,
+    /// A snapshot is in the way of a move.
+    BlockedMove,
+    /// The only copy of a mirror that is up lacks writes.
+    StaleCopy,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,20 +163,45 @@ pub enum Mistake {
     RemoveMountedVolume,
 }
 
-/// Returns an endless sequence of steps, each with the machine that takes its commands.
-pub fn draw(seed: u64) -> impl Iterator<Item = (usize, Step)> {
-    let (mut rng, mut machines) = (SimRng::new(seed, "model steps"), SimRng::new(seed, "model machines"));
-    let steps = std::iter::repeat_with(move || round(&mut rng)).flatten();
-    steps.map(move |step| (machines.below(MACHINES as u64) as usize, step))
+/// Returns an endless sequence of rounds.
+pub fn draw(seed: u64) -> impl Iterator<Item = Turn> {
+    let mut rng = SimRng::new(seed, "model steps");
+    let round = move || {
+        let groups = [basic_groups(&mut rng), storage_groups(&mut rng)].concat();
+        shuffled(&mut rng, &groups)
+    };
+    turns(seed, std::iter::repeat_with(round).flatten())
 }
 
-/// Draws thirty steps with every kind among them. The steps of a group stay together, because chance alone would rarely
-/// produce that order.
-fn round(rng: &mut SimRng) -> Vec<Step> {
+/// Returns a short sequence: the basic steps, and then some with snapshots and hints.
+pub fn fixed() -> impl Iterator<Item = Turn> {
+    let mut rng = SimRng::new(1, "model steps");
+    let groups = basic_groups(&mut rng);
+    let more = [
+        Step::RestoreSnapshot { slot: 1, undoes: true },
+        Step::Obey { slot: 1, trouble: Some(Trouble::BlockedMove), order: 0 },
+        Step::Obey { slot: 2, trouble: None, order: 0 },
+    ];
+    turns(1, shuffled(&mut rng, &groups).into_iter().chain(more))
+}
+
+fn turns(seed: u64, steps: impl Iterator<Item = Step>) -> impl Iterator<Item = Turn> {
+    let mut machines = SimRng::new(seed, "model machines");
+    let mut repeats = SimRng::new(seed, "model repeats");
+    steps.map(move |step| Turn {
+        step,
+        at: machines.below(MACHINES as u64) as usize,
+        repeats: repeats.chance(REPEAT_CHANCE),
+    })
+}
+
+/// Thirty steps that need neither mirrors nor restic. The steps of a group stay together, because chance alone would
+/// rarely produce that order.
+fn basic_groups(rng: &mut SimRng) -> Vec<Vec<Step>> {
     use Mistake::*;
     let rejections = [DeployTakenPort, DeployTooLarge, DeployInvalidFile];
     let others = [ImportDamagedImage, RollbackToUnknownRevision, BackupOfUnknownVolume, RemoveMountedVolume];
-    let groups = [
+    vec![
         vec![Step::Import, deploy(rng), Step::Collect { unused: true }, Step::Rollback { changes: 1 }],
         vec![Step::Fail(DeployTakenPort), Step::Restart(None)],
         vec![Step::Migrate { succeeds: false }, Step::Migrate { succeeds: true }],
@@ -111,9 +217,9 @@ fn round(rng: &mut SimRng) -> Vec<Step> {
         vec![Step::Drain { slot: slot(rng), moves_volumes: false, waits: rng.chance(0.5) }],
         vec![Step::Drain { slot: slot(rng), moves_volumes: true, waits: rng.chance(0.5) }],
         vec![Step::Undrain],
-        vec![Step::Backup { slot: slot(rng) }],
-        vec![Step::Restore { slot: slot(rng), is_truncated: false }],
-        vec![Step::Restore { slot: slot(rng), is_truncated: rng.chance(0.5) }],
+        vec![Step::Archive { slot: slot(rng) }],
+        vec![Step::RestoreArchive { slot: slot(rng), is_truncated: false }],
+        vec![Step::RestoreArchive { slot: slot(rng), is_truncated: rng.chance(0.5) }],
         vec![Step::RestoreElsewhere { slot: slot(rng) }],
         vec![reboot(rng, &[Outage::PowerFailure])],
         vec![reboot(rng, &[Outage::Shutdown, Outage::DamagedLedger])],
@@ -121,7 +227,38 @@ fn round(rng: &mut SimRng) -> Vec<Step> {
         vec![Step::Fail(pick(rng, &rejections))],
         vec![Step::Fail(pick(rng, &others))],
         vec![Step::Fail(pick(rng, &others))],
-    ];
+    ]
+}
+
+/// Fifteen steps with mirrors, snapshots, repositories and hints.
+fn storage_groups(rng: &mut SimRng) -> Vec<Vec<Step>> {
+    use Trouble::*;
+    let outage = pick(rng, &[Outage::PowerFailure, Outage::Shutdown]);
+    let harm = pick(rng, &[Harm::FlipBit, Harm::Truncate, Harm::Delete]);
+    let damage = Damage { harm, file: rng.number() as u16, place: rng.number() as u32 };
+    let backed_up = slot(rng);
+    vec![
+        vec![
+            Step::Convert { is_mirrored: true },
+            Step::Promote { slot: slot(rng) },
+            Step::FailOver { slot: slot(rng), after: outage },
+        ],
+        vec![Step::Convert { is_mirrored: false }],
+        vec![Step::Snapshot { slot: slot(rng) }],
+        vec![Step::DeleteSnapshot { slot: slot(rng) }],
+        vec![Step::RestoreSnapshot { slot: slot(rng), undoes: false }],
+        vec![Step::RestoreSnapshot { slot: slot(rng), undoes: true }],
+        vec![Step::Backup { slot: backed_up }],
+        vec![Step::RestoreBackup { slot: backed_up, names_id: rng.chance(0.5), damage: None }],
+        vec![Step::RestoreBackup { slot: backed_up, names_id: rng.chance(0.5), damage: Some(damage) }],
+        vec![obey(rng, &[None])],
+        vec![obey(rng, &[None])],
+        vec![obey(rng, &[Some(MachineDown), Some(StaleCopy)])],
+        vec![obey(rng, &[Some(LostDirectory), Some(BlockedMove)])],
+    ]
+}
+
+fn shuffled(rng: &mut SimRng, groups: &[Vec<Step>]) -> Vec<Step> {
     rng.sample(groups.len(), groups.len()).into_iter().flat_map(|index| groups[index].clone()).collect()
 }
 
@@ -139,6 +276,10 @@ fn services(rng: &mut SimRng) -> Option<Service> {
 
 fn deploy(rng: &mut SimRng) -> Step {
     Step::Deploy { db: slot(rng), web: slot(rng), changes_secret: rng.chance(0.5) }
+}
+
+fn obey(rng: &mut SimRng, troubles: &[Option<Trouble>]) -> Step {
+    Step::Obey { slot: slot(rng), trouble: pick(rng, troubles), order: rng.below(1000) }
 }
 
 fn scale(rng: &mut SimRng) -> Step {

@@ -23,6 +23,8 @@ write() {
     # A large hole, which a backup must keep.
     [ -e /data/hole ] || truncate -s 64M /data/hole
     echo "$SERVICE.$SLOT $((data += 1))" >>/data/records
+    # A mirror promises to keep only what was flushed.
+    sync /data/hole /data/records /data || exit 1
   fi
   echo "$SERVICE.$SLOT $((cache += 1))" >>/cache/records
   echo "write $id $data $cache" >>/journal/lines
