@@ -4,6 +4,9 @@
 //! removes it by itself. A voter is removed only when another peer replaces it, when an operator removes its machine,
 //! or when all voters are alive and their number is even. While all are alive, one may give way to a peer of another
 //! site.
+//!
+//! A provider may reclaim all disposable peers at once. They therefore vote only where the others have a quorum without
+//! them: one joins two permanent voters. A cluster without any permanent peer treats all alike.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +21,8 @@ pub const GRACE_MS: u64 = 60_000;
 pub const VOTERS_MAX: usize = 5;
 /// Precedes the site and the rack in [`Candidate::rack`]. No label contains it.
 const SEPARATOR: char = '\0';
+/// The bit of [`Candidate::since_ms`] that marks a disposable peer. It also makes that peer newer than all others.
+const DISPOSABLE: u64 = 1 << 63;
 
 /// A peer that could vote, as gossip describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +54,21 @@ impl Candidate {
         Self { rack: Some(format!("{SEPARATOR}{site}{rack}")), ..self }
     }
 
+    /// Marks a peer whose machine may be deleted at any time, such as that of a pool.
+    #[must_use]
+    pub fn disposable(self) -> Self {
+        Self { since_ms: self.since_ms | DISPOSABLE, ..self }
+    }
+
+    /// Makes the peer the oldest of its kind.
+    pub(crate) fn make_oldest(&mut self) {
+        self.since_ms &= DISPOSABLE;
+    }
+
+    fn is_disposable(&self) -> bool {
+        self.since_ms & DISPOSABLE != 0
+    }
+
     /// The site and the rack.
     fn place(&self) -> (&str, Option<&str>) {
         match self.rack.as_deref().and_then(|place| place.strip_prefix(SEPARATOR)) {
@@ -68,6 +88,31 @@ impl Candidate {
 
 /// Computes the desired voters from the current ones. Returns the same set if no change is needed.
 pub fn desired(voters: &BTreeSet<u64>, candidates: &[Candidate]) -> BTreeSet<u64> {
+    choose(voters, &without_disposable(voters, candidates))
+}
+
+/// The candidates, with the disposable peers that must not vote marked as departed.
+fn without_disposable(voters: &BTreeSet<u64>, candidates: &[Candidate]) -> Vec<Candidate> {
+    let members = || candidates.iter().filter(|one| one.standing != PeerStatus::Departed);
+    let permanent = || members().filter(|one| !one.is_disposable());
+    let votes = |one: &Candidate| voters.contains(&one.node);
+    let ready = permanent().filter(|one| votes(one) || one.is_alive_for(SETTLED_MS_MIN)).count();
+    // Current voters leave only if the permanent ones can form the quorum now.
+    let can_take_over =
+        ready >= permanent().count().clamp(1, 3) && permanent().all(|one| !votes(one) || one.is_alive_for(0));
+    let is_stale =
+        |one: &Candidate| matches!(one.standing, PeerStatus::Down(for_ms) if for_ms >= GRACE_MS || !votes(one));
+    let disposable = members().filter(|one| one.is_disposable() && !is_stale(one));
+    let third = disposable.min_by_key(|one| (!votes(one), one.is_draining(), one.since_ms, one.node));
+    let third = third.filter(|_| permanent().count() == 2).map(|one| one.node);
+    let is_barred = |one: &Candidate| {
+        one.is_disposable() && permanent().next().is_some() && Some(one.node) != third && (can_take_over || !votes(one))
+    };
+    let standing = |one: &Candidate| if is_barred(one) { PeerStatus::Departed } else { one.standing };
+    candidates.iter().map(|one| Candidate { standing: standing(one), ..one.clone() }).collect()
+}
+
+fn choose(voters: &BTreeSet<u64>, candidates: &[Candidate]) -> BTreeSet<u64> {
     let known: BTreeMap<u64, &Candidate> = candidates.iter().map(|candidate| (candidate.node, candidate)).collect();
     let is_lost = |node: &u64| match known.get(node).map(|candidate| candidate.standing) {
         Some(PeerStatus::Down(for_ms)) => for_ms >= GRACE_MS,
@@ -206,6 +251,28 @@ mod tests {
 
     fn set(nodes: &[u64]) -> BTreeSet<u64> {
         nodes.iter().copied().collect()
+    }
+
+    #[test]
+    fn disposable_peers_vote_only_where_the_others_keep_the_quorum() {
+        let cluster = |permanent: u64| -> Vec<Candidate> {
+            let place = |one: Candidate| match one.node <= permanent {
+                true => one.in_site("office"),
+                false => one.in_site("cloud").disposable(),
+            };
+            alive(1..=7, 99_000).into_iter().map(place).collect()
+        };
+        for (permanent, wanted) in [(1, &[1][..]), (2, &[1, 2, 3]), (3, &[1, 2, 3]), (5, &[1, 2, 3, 4, 5])] {
+            for before in [&[1][..], &[1, 2, 5, 6, 7]] {
+                let voters = (0..3).fold(set(before), |voters, _| desired(&voters, &cluster(permanent)));
+                assert_eq!(voters.len(), wanted.len(), "{permanent} permanent peers after {before:?}: {voters:?}");
+                assert!(voters.is_superset(&(1..=permanent).collect()), "{permanent} permanent peers: {voters:?}");
+            }
+        }
+        assert_eq!(desired(&set(&[1]), &cluster(0)).len(), 5);
+        let mut degraded = cluster(1);
+        degraded[0].standing = PeerStatus::Down(1_000);
+        assert_eq!(desired(&set(&[1, 5, 6]), &degraded), set(&[1, 5, 6]), "the only permanent peer is down");
     }
 
     #[test]

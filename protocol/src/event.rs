@@ -88,6 +88,8 @@ pub enum Input {
     InjectSleepBug(SleepBug),
     #[doc(hidden)]
     InjectHoldBug(crate::base::injected_bug::HoldBug),
+    #[doc(hidden)]
+    InjectOutageBug(crate::base::injected_bug::OutageBug),
     /// Makes a simulated peer confine the single runs that it accepts, whatever their rate and the cluster's size.
     #[doc(hidden)]
     ConfineRuns(Option<crate::base::injected_bug::ConfinementBug>),

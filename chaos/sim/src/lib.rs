@@ -22,6 +22,7 @@
 //! | The phase of spare tasks, also as a run of its own | [`spare`] |
 //! | The phase of holds for starving gangs, also as a run of its own | [`holds`] |
 //! | The phase of automatic resources, also as a run of its own | [`resizes`] |
+//! | The trials of small events that must cause no outage | [`outages`] |
 //! | Machine pools: their provider, their phase and their benchmark | [`pools`] |
 //! | The common part of those phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
@@ -65,6 +66,7 @@ pub mod mirrors;
 pub mod network;
 mod newer_messages;
 pub mod oracle;
+pub mod outages;
 pub mod parallel;
 mod perform;
 mod phase;

@@ -7,6 +7,7 @@ use rialto_protocol::api::{
     Advice, ClusterUsage, DISK_FAULT, Dependents, Doctor, DrainReport, Envelope, InviteBody, Invited, MachineLabels,
     MachineRow, Machines, ObjectKind, ProbeReport, Rebalance, Status, TypedStatus,
 };
+use rialto_protocol::model::tolerance::Tolerance;
 use rialto_protocol::view::snapshot::Snapshot;
 
 use super::{Query, escaped};
@@ -132,6 +133,16 @@ impl Client {
     /// Releases the replacements that are held back after a mass failure (`POST /v1/machines/unfreeze`).
     pub async fn unfreeze(&self) -> Result<serde_json::Value, Error> {
         self.call_json(Call::bare(Method::POST, "/v1/machines/unfreeze")).await
+    }
+
+    /// Returns how long the cluster tolerates a silent machine (`GET /v1/tolerance`).
+    pub async fn tolerance(&self) -> Result<Envelope<Tolerance>, Error> {
+        self.call_json(Call::get("/v1/tolerance")).await
+    }
+
+    /// Sets how long the cluster tolerates a silent machine (`PUT /v1/tolerance`).
+    pub async fn set_tolerance(&self, tolerance: Tolerance) -> Result<Envelope<Tolerance>, Error> {
+        self.call_json(Call::with(Method::PUT, "/v1/tolerance", &tolerance)).await
     }
 
     /// Returns the moves that would even out load (`GET /v1/rebalance`). With `begin`, also starts them (`POST`).

@@ -111,6 +111,12 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     if let Some(entry) = level.remove("drill") {
         super::drill::read(reader, entry.value, &join(path, "drill"), service);
     }
+    if let Some(entry) = level.remove("keeps_machine") {
+        let mut options = service.options().clone();
+        let path = join(path, "keeps_machine");
+        options.keeps_machine = reader.value(&entry.value, &path, container::switch).unwrap_or(false);
+        service.set_options(options);
+    }
     if let Some(entry) = level.remove("progress_deadline") {
         let path = join(path, "progress_deadline");
         service.rollout.progress_deadline_ms = reader.value(&entry.value, &path, duration);

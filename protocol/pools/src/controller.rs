@@ -12,13 +12,15 @@ use rialto_protocol::model::machine_pool::{PoolChange, PoolReport};
 use crate::job::{Action, Job, Outcome};
 use crate::register::{Register, Slot, State};
 use crate::survey::Survey;
-use crate::timers::{Retry, Sustained};
+use crate::timers::{Retry, Sustained, Waste};
 
 /// The maximum number of concurrent creations, and of other jobs that concern one machine each.
 pub(crate) const CALLS_MAX: usize = 8;
 /// The interval between lists while machines come or go, and otherwise, in ms.
 const BUSY_LIST_MS: u64 = 30_000;
 const SETTLED_LIST_MS: u64 = 600_000;
+/// The same while a machine has just gone down, in ms. The provider may still list a machine that it has reclaimed.
+const DOWN_LIST_MS: u64 = 15_000;
 /// A drain starts or ends only on a state that was read this recently, in ms.
 const FRESH_MS: u64 = 10_000;
 /// The delay before a failed operation on the register, or a drain that has not shown, is repeated, in ms.
@@ -49,6 +51,9 @@ pub(crate) struct Watch {
     /// Since when the machine has been down, and since when it has been drained and empty.
     pub down_ms: Option<u64>,
     pub vacated_ms: Option<u64>,
+    /// Since when it has had no work, and whether it ever had any.
+    idle_ms: Option<u64>,
+    pub has_worked: bool,
     /// Whether its own call to create the machine succeeded.
     pub is_created: Option<bool>,
     /// When the provider last confirmed the deletion.
@@ -101,6 +106,7 @@ pub struct Controller {
     /// The names that this controller has proposed and not yet created, each with the time by which it must.
     pub(crate) proposed: BTreeMap<String, u64>,
     pub(crate) create_retry: Retry,
+    pub(crate) waste: Waste,
     pub(crate) deficit: Sustained,
     pub(crate) surplus: Sustained,
     /// After a drain was undone: the reason, and the time before which no other begins.
@@ -123,7 +129,7 @@ impl Controller {
         let mut jobs = Vec::new();
         if std::mem::replace(&mut self.definition, survey.pool.version) != survey.pool.version {
             // The administrator may have corrected the provider.
-            (self.create_retry, self.list_retry, self.undone) = Default::default();
+            (self.create_retry, self.list_retry, self.undone, self.waste) = Default::default();
             self.watches.values_mut().for_each(|watch| watch.retry = Retry::default());
         }
         self.cluster = survey.cluster;
@@ -218,6 +224,8 @@ impl Controller {
                 window_ms: now_ms,
                 down_ms: None,
                 vacated_ms: None,
+                idle_ms: None,
+                has_worked: false,
                 is_created: None,
                 deleted_ms: None,
                 again_ms: 0,
@@ -239,6 +247,10 @@ impl Controller {
             let Some(member) = survey.members.get(name) else { continue };
             watch.down_ms = (member.has_joined && !member.is_up).then(|| watch.down_ms.unwrap_or(now_ms));
             watch.vacated_ms = member.is_vacated().then(|| watch.vacated_ms.unwrap_or(now_ms));
+            watch.idle_ms = (member.is_up && !member.has_work).then(|| watch.idle_ms.unwrap_or(now_ms));
+            if member.has_work && !std::mem::replace(&mut watch.has_worked, true) {
+                self.waste = Waste::default();
+            }
         }
     }
 
@@ -309,8 +321,11 @@ impl Controller {
                 State::Deleting => watch.deleted_ms.is_some(),
                 _ => watch.is_created == Some(true) && watch.slot.window_ms > 0,
             });
+            let is_lately_down = |down_ms: u64| now_ms < down_ms + survey.pool.spec.join_timeout_ms;
+            let has_down = self.watches.values().any(|watch| watch.down_ms.is_some_and(is_lately_down));
             let interval_ms = match () {
                 () if has_news || survey.pool.is_being_removed() && self.watches.is_empty() => AGAIN_MS,
+                () if has_down => DOWN_LIST_MS,
                 () if is_busy => BUSY_LIST_MS,
                 () => SETTLED_LIST_MS,
             };
@@ -329,10 +344,18 @@ impl Controller {
             outside.partition(|name| register.state(name) == Some(State::Starting));
         (report.starting, report.deleting) = (starting.len() as u32, deleting.len() as u32);
         let is_full = register.slots.len() as u32 >= survey.pool.bounds().1;
-        let is_failing = !self.create_retry.is_due(now_ms) || self.list_retry.error.is_some();
+        let is_failing =
+            !self.create_retry.is_due(now_ms) || self.waste.pauses(now_ms) || self.list_retry.error.is_some();
         report.is_exhausted = is_failing || is_full && starting.is_empty();
         if let Some((error, _)) = &self.register_failure {
             report.add_problem(&format!("it cannot change its size without the lock group: {error}"));
+        }
+        report.misfits.clone_from(&survey.misfits);
+        if self.waste.pauses(now_ms) {
+            report.add_problem(
+                "it rents nothing for six hours, because its last machines never ran a task; correct the provider, \
+                 and run `rialto pool update`",
+            );
         }
         if survey.pool.version < register.definition {
             report.add_problem("it waits for its newest definition; if that was lost, run `rialto pool update`");
@@ -344,8 +367,11 @@ impl Controller {
         errors.for_each(|error| report.add_problem(error));
         let is_over = register.slots.len() as u32 > survey.pool.bounds().1;
         for (name, member) in survey.members.iter().filter(|(_, member)| !member.has_departed) {
+            let idle_ms = self.watches.get(name).and_then(|watch| watch.idle_ms);
+            let is_idle = idle_ms.is_some_and(|since_ms| now_ms >= since_ms + survey.pool.spec.idle_ms);
+            let is_unneeded = is_idle && register.slots.len() as u32 > survey.pool.bounds().0;
             if let Some(volume) = &member.volume
-                && (is_over || !member.is_up || register.state(name) == Some(State::Deleting))
+                && (is_over || is_unneeded || !member.is_up || register.state(name) == Some(State::Deleting))
             {
                 report.add_problem(&format!(
                     "{name} is not deleted, because {volume}; move or release a named volume, or drain the machine to \

@@ -31,6 +31,11 @@ impl Controller {
                 next.slots.remove(&name);
                 continue;
             };
+            let is_deleted = state == State::Deleting && watch.slot.state != State::Deleting;
+            let was_wanted = survey.wanted > 0 || watch.slot.state == State::Starting;
+            if is_deleted && was_wanted && watch.is_created == Some(true) && !watch.has_worked {
+                self.waste.count(now_ms, survey.pool.spec.join_timeout_ms);
+            }
             // The call has returned and its machine is listed, so no other machine of that name can follow.
             let has_appeared = watch.is_created == Some(true) && self.is_listed(&name);
             next.slots.insert(name, Slot { state, window_ms: if has_appeared { 0 } else { watch.slot.window_ms } });
@@ -152,6 +157,7 @@ impl Controller {
         }
         // After a failure, one machine must join before the pool asks for more.
         let calls = match self.create_retry.error {
+            _ if self.waste.pauses(now_ms) => 0,
             None => CALLS_MAX.saturating_sub(self.creations() + self.proposed.len()),
             Some(_) => usize::from(self.create_retry.is_due(now_ms) && next.count(State::Starting) == 0),
         };

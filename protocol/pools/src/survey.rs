@@ -1,11 +1,12 @@
 //! Compares a pool with the tasks: how many machines they lack, and which ones they do not need.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use rialto_protocol::base::codec::encode;
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::model::Resources;
-use rialto_protocol::model::machine_pool::{Pool, PoolReport};
+use rialto_protocol::model::machine_pool::{MISFITS_MAX, Misfit, Pool, PoolReport};
 use rialto_protocol::view::{PoolMember, View, Work};
 
 use crate::packing::{Bin, place_all, sort_by_size};
@@ -33,6 +34,8 @@ pub struct Survey {
     pub(crate) is_outnumbered: bool,
     /// Why the pool does not grow for some tasks that fit its shape.
     pub(crate) mismatch: Option<String>,
+    /// The services that the delivered machines could not run.
+    pub(crate) misfits: BTreeSet<Misfit>,
     /// This peer's report in the ledger.
     pub(crate) report: Option<PoolReport>,
 }
@@ -51,6 +54,8 @@ pub(crate) struct Member {
     pub unfinished: Option<String>,
     /// For a machine that drains, whether some tasks that have left it do not serve elsewhere yet.
     pub has_displaced: bool,
+    /// Whether it has tasks that would need another machine.
+    pub has_work: bool,
 }
 
 impl Survey {
@@ -64,6 +69,8 @@ impl Survey {
             cluster: view.cluster_id(),
             members: members.iter().map(|one| (one.name.clone(), Member::of(view, one, controller))).collect(),
             is_outnumbered: 2 * others.iter().filter(|(_, is_down)| *is_down).count() > others.len() + 1,
+            // A task is not pending while its steward tries again, so the entries outlast that.
+            misfits: view.own_pool_report(name).map(|own| own.misfits.clone()).unwrap_or_default(),
             report: view.own_pool_report(name).cloned(),
             ..Survey::default()
         };
@@ -125,13 +132,29 @@ impl Survey {
             }
             unfit = Some(*name);
         }
-        let Some(name) = unfit else { return true };
+        let misfit = self.misfit_of(work);
+        let machine = match unfit {
+            Some(name) => format!("its machine {name}"),
+            None if self.misfits.contains(&misfit) => "its last machine".into(),
+            None => return true,
+        };
+        if !self.misfits.contains(&misfit) && self.misfits.len() >= MISFITS_MAX {
+            self.misfits.pop_first();
+        }
+        self.misfits.insert(misfit);
         self.mismatch = Some(format!(
-            "{}.{} fits the pool's shape but cannot run on its machine {name}, so the pool does not grow for it; \
-             correct the shape or the provider",
+            "{}.{} fits the pool's shape but cannot run on {machine}, so the pool does not grow for it; correct the \
+             shape or the provider, and run `rialto pool update`",
             work.app.name, work.service
         ));
         false
+    }
+
+    fn misfit_of(&self, work: &Work<'_>) -> Misfit {
+        let spec = work.spec;
+        let bytes = encode(&(self.pool.version, work.app, work.service, spec.need(), &spec.constraints));
+        // FNV-1a.
+        bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
     }
 
     /// Takes machines out of the plan, emptiest first, for as long as their tasks fit on the others.
@@ -186,6 +209,7 @@ impl Member {
             volume: (!has_departed).then(|| view.volume_keeping(&peer)).flatten(),
             unfinished: drains.then(unfinished).flatten(),
             has_displaced: drains && !view.drain_report(&peer).remaining.is_empty(),
+            has_work: !has_departed && !view.work_on(&peer).is_empty(),
         }
     }
 

@@ -28,6 +28,30 @@ impl Retry {
     }
 }
 
+/// Counts the rounds in which a pool paid for machines that never ran a task, although tasks waited.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Waste {
+    rounds: u32,
+    last_ms: u64,
+}
+
+impl Waste {
+    /// After this many rounds in a row, each further one causes a pause.
+    const ROUNDS_MAX: u32 = 8;
+    const PAUSE_MS: u64 = 6 * 3_600_000;
+
+    /// Counts such a machine. Those within `round_ms` count once, because they were rented together.
+    pub fn count(&mut self, now_ms: u64, round_ms: u64) {
+        if self.rounds == 0 || now_ms >= self.last_ms + round_ms {
+            *self = Self { rounds: self.rounds + 1, last_ms: now_ms };
+        }
+    }
+
+    pub fn pauses(&self, now_ms: u64) -> bool {
+        self.rounds >= Self::ROUNDS_MAX && now_ms < self.last_ms + Self::PAUSE_MS
+    }
+}
+
 /// For each unit of a changing amount, the time since which the amount has included it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sustained(Vec<u64>);
@@ -48,6 +72,16 @@ impl Sustained {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn eight_rounds_of_useless_machines_pause_the_pool() {
+        let mut waste = Waste::default();
+        for round in 0..8 {
+            assert!(!waste.pauses(round * 1_000));
+            (0..20).for_each(|machine| waste.count(round * 1_000 + machine, 1_000));
+        }
+        assert!(waste.pauses(8_000) && !waste.pauses(8_000 + Waste::PAUSE_MS));
+    }
 
     #[test]
     fn only_the_part_that_has_lasted_counts() {

@@ -388,6 +388,10 @@ impl Brain {
                 self.env.cx.hold_bug = Some(bug);
                 Event::Woke
             }
+            Input::InjectOutageBug(bug) => {
+                self.env.cx.outage_bug = Some(bug);
+                Event::Woke
+            }
             Input::InjectResizeBug(bug) => {
                 self.env.cx.resize_bug = Some(bug);
                 Event::Woke
@@ -457,6 +461,8 @@ impl Brain {
             self.agent.deadline(),
             self.agent.isolation_deadline(),
             Some(self.env.assignment.deadline()),
+            self.env.kept_rooms.review_ms,
+            self.env.tolerance_ends.deadline(),
             self.journals.deadline(),
             self.steward.deadline(),
             self.frameworks.deadline(),
@@ -522,6 +528,7 @@ impl Brain {
         }
         self.env.cx.flush(self.env.peers.members().live_count());
         self.env.first_contact_tick();
+        self.env.tolerance_tick();
         self.env.cx.emit_all(self.env.dirty.take_notification());
     }
 }

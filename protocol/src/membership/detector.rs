@@ -99,6 +99,15 @@ impl Membership {
         on_slow_link.max(self.tuning.heartbeat_ms * self.tuning.misses)
     }
 
+    /// The shortest silence after which a peer that is down can have been marked so, in ms.
+    pub(crate) fn least_detection_ms(&self, peer: &PeerId) -> u64 {
+        let suspicion = self.index.get(peer).and_then(|at| self.peers[*at as usize].suspicion);
+        match suspicion.is_some_and(|suspicion| suspicion.is_unreachable) {
+            true => 2 * self.tuning.heartbeat_ms,
+            false => self.tuning.heartbeat_ms * self.tuning.misses.saturating_sub(1) + self.tuning.refute_ms,
+        }
+    }
+
     /// When a peer last showed a sign of life, in monotonic ms. Only peers with a link send heartbeats.
     pub(crate) fn last_seen_ms(&self, peer: &PeerId) -> u64 {
         self.index.get(peer).map_or(0, |at| self.peers[*at as usize].last_seen_ms)

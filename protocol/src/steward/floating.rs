@@ -76,6 +76,8 @@ pub struct Survey {
     pub(crate) holder: Option<PeerId>,
     /// Whether that machine's heartbeats have stopped, while this peer is not cut off itself.
     pub(crate) is_holder_missed: bool,
+    /// How long the holder must have been missed before this machine takes the address, in ms.
+    pub(crate) patience_ms: u64,
     /// Whether this machine is the first in line after the holder.
     pub(crate) is_next: bool,
     /// Whether another healthy machine could take the address.
@@ -119,6 +121,8 @@ pub struct Keeper {
     /// The holder at the time of the last probe, and the last holder that answered.
     watched: Option<PeerId>,
     heard: Option<PeerId>,
+    /// Since when the machine that claims the address has been silent or down.
+    missed_ms: Option<u64>,
     silences: u32,
     probed_ms: u64,
     renew_ms: u64,
@@ -282,7 +286,10 @@ impl Keeper {
         if !is_ready || survey.holder.is_some() {
             self.report.answered_by = None;
         }
-        if !is_ready || host.uses_command && survey.holder.is_some() {
+        let is_missed = survey.rival.is_some() && (survey.holder.is_none() || survey.is_holder_missed);
+        self.missed_ms = is_missed.then(|| self.missed_ms.unwrap_or(now_ms));
+        let is_tolerated = self.missed_ms.is_some_and(|missed_ms| now_ms < missed_ms + survey.patience_ms);
+        if !is_ready || host.uses_command && (survey.holder.is_some() || is_tolerated) {
             return Action::Wait(IDLE_MS);
         }
         let is_handed_over = self.heard.is_some() && survey.rival.is_none();
@@ -291,7 +298,7 @@ impl Keeper {
             // A holder that has never answered may be on another segment.
             Some(_) => self.heard == survey.holder && self.silences >= SILENCES && survey.is_holder_missed,
         };
-        if is_free {
+        if is_free && !is_tolerated {
             self.raise_term(survey);
             return Action::Take;
         }

@@ -29,6 +29,10 @@ const TRIES: u32 = 9;
 pub trait ClusterState {
     /// Whether a machine counts as lost for tasks with this replacement delay.
     fn loss(&self, machine: &PeerId, lost_after_ms: u64) -> Loss;
+    /// The part of the cluster's tolerance that is left when a machine is marked down, in ms.
+    fn patience_ms(&self, _machine: &PeerId) -> u64 {
+        0
+    }
     /// Whether all observers of a machine found it unreachable.
     fn unreachable(&self, _machine: &PeerId) -> bool {
         false
@@ -41,6 +45,10 @@ pub trait ClusterState {
     fn astray(&self, machine: &PeerId, claim: &Claim) -> bool;
     /// Whether a claim's machine is no longer the primary of its block volume, so that the task cannot write.
     fn fenced(&self, _machine: &PeerId, _claim: &Claim) -> bool {
+        false
+    }
+    /// Whether the drain of a machine lets a service's tasks run to their end.
+    fn lets_finish(&self, _machine: &PeerId, _spec: &ServiceSpec) -> bool {
         false
     }
     /// Whether a machine is draining.
@@ -169,7 +177,7 @@ pub(crate) fn reconcile_with(
     let gang_waits = spec.gang && outdated.iter().filter(is_old).any(|one| !readiness.is_ready(one));
     if spec.gang && work.gate.is_none() && !gang_waits {
         let finished = |slot: &str| work.outcomes.get(slot).is_some_and(|outcome| outcome.revision == revision);
-        let loss = |entry: &ClaimEntry| cluster.loss(&entry.owner, spec.lost_after_ms());
+        let loss = |entry: &ClaimEntry| super::slot::loss_of(cluster, spec, &entry.owner);
         let mut leaving = outdated.iter().map(|one| (one.owner, one.claim, one.why)).collect();
         if last_round.is_none() {
             gang::plan_gang(spec, claims, work.given, finished, loss, &mut leaving, &mut plan);
@@ -183,7 +191,7 @@ pub(crate) fn reconcile_with(
     of_own.turns += plan.missing.len().saturating_sub(room(spec, count.live)) as u32;
     of_own.moving -= of_own.turns;
     let mut others = requested_slots(&work);
-    let is_lost = |machine: &PeerId| cluster.loss(machine, spec.lost_after_ms()) == Loss::Lost;
+    let is_lost = |machine: &PeerId| super::slot::loss_of(cluster, spec, machine) == Loss::Lost;
     let requested = RequestedRuns::new(now, spec, work.runs, |slot| work.outcomes.get(slot), claims);
     if let Some(schedule) = &spec.schedule {
         let due = cron::due_beside(now, spec, schedule, work.cursor, (claims, &requested), is_lost);

@@ -40,6 +40,8 @@ pub struct Outdated {
 /// Whether a service's tasks on a machine are lost.
 pub(super) fn loss_of(cluster: &(impl ClusterState + ?Sized), spec: &ServiceSpec, machine: &PeerId) -> Loss {
     match cluster.loss(machine, spec.lost_after_ms()) {
+        Loss::No => Loss::No,
+        _ if spec.awaits_tolerance() => cluster.loss(machine, spec.lost_after_ms().max(cluster.patience_ms(machine))),
         Loss::Waits { .. } => cluster.loss(machine, spec.lost_after_ms_if(cluster.unreachable(machine))),
         loss => loss,
     }
@@ -254,7 +256,7 @@ impl<S: ClusterState> SlotContext<'_, S> {
         let some_serves = live.iter().any(|entry| serves(entry));
         // A task leaves a draining machine regardless of any rollout. A task with limited retries runs to completion
         // there.
-        let why = if leaves(winner) && !self.is_counted() {
+        let why = if leaves(winner) && !self.is_counted() && !self.cluster.lets_finish(&winner.owner, self.spec) {
             Some(StopReason::Draining)
         } else if is_old(winner) {
             Some(StopReason::Outdated)

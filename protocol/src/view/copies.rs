@@ -69,13 +69,6 @@ impl View<'_> {
         copies::plan_promotion(&self.brain.env, &qualify(self.namespace, name), machine, accept_data_loss)
     }
 
-    /// Whether a drain of `peer` would switch the block volume with this stored name over to another machine.
-    pub(super) fn switches_away(&self, name: &str, peer: &PeerId) -> bool {
-        let volume = volumes::block_named(&self.brain.env, name).filter(|(_, block)| block.primary() == *peer);
-        let home = volume.and_then(|(volume, _)| self.with_group(&volume.id, |group, _| group.home(Some(peer)))?);
-        home.is_some_and(|home| home != *peer)
-    }
-
     fn with_group<T>(&self, id: &VolumeId, read: impl FnOnce(&CopyGroup<'_>, &BlockVolume) -> T) -> Option<T> {
         let (env, index) = (&self.brain.env, &self.brain.index().volumes);
         let ties = volumes::ties_of(env, &index.of_block(id)?.1.name);

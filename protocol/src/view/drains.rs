@@ -1,9 +1,11 @@
 //! Predicts and follows a machine's drain: which tasks move, which stop, and what holds the drain up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::switchovers::DrainSwitch;
 use crate::api::{DrainReport, listed};
 use crate::base::ids::{AppId, PeerId, TaskId};
+use crate::brain::rules::SwitchDelay;
 use crate::brain::{moves, revision_of, rules, volumes};
 use crate::ledger::index::ClaimEntry;
 use crate::market::reasons::FilterReason;
@@ -39,13 +41,15 @@ struct Survey {
     delays: Vec<String>,
     /// The resources that the moving tasks will take on each machine.
     planned: BTreeMap<PeerId, Resources>,
+    /// The switchovers by the name of their volume, each with the services that it pauses.
+    pauses: BTreeMap<String, (DrainSwitch, BTreeSet<String>)>,
 }
 
 impl View<'_> {
     /// Describes a machine's drain in all namespaces, or predicts it.
     pub fn drain_report(&self, peer: &PeerId) -> DrainReport {
         let mut report = self.survey_drain(peer, Reach::Cluster).report;
-        for sentences in [&mut report.warnings, &mut report.obstacles, &mut report.remaining] {
+        for sentences in [&mut report.warnings, &mut report.pauses, &mut report.obstacles, &mut report.remaining] {
             let more = sentences.len().saturating_sub(SENTENCES_MAX);
             sentences.truncate(SENTENCES_MAX);
             sentences.extend((more > 0).then(|| format!("and {more} more")));
@@ -81,11 +85,23 @@ impl View<'_> {
         }
         for claims in services.into_values() {
             let mut placed = BTreeMap::new();
-            let fate = |claim: &Claim| self.fate_of(peer, claim, &mut placed, &mut survey.planned);
+            let fate = |claim: &Claim| self.fate_of(peer, claim, &mut placed, &mut survey);
             let fates: Vec<Fate> = claims.values().copied().map(fate).collect();
             let tasks: Vec<(&Claim, Fate)> = claims.into_values().zip(fates).collect();
             survey.report.obstacles.extend(self.budget_obstacle(&tasks));
             tasks.iter().for_each(|(claim, fate)| self.describe_drained(peer, claim, fate, &mut survey));
+        }
+        for (volume, (switch, services)) in std::mem::take(&mut survey.pauses) {
+            survey.report.pauses.push(format!("the switchover of volume {volume} pauses {}", listed(services)));
+            let waits = |what: String| format!("volume {volume} keeps its tasks running, and waits for {what}");
+            match switch.delay {
+                Some(SwitchDelay::Lasting(what)) => survey.report.obstacles.push(waits(what)),
+                Some(SwitchDelay::Passing(what)) => {
+                    survey.report.remaining.insert(0, waits(what.clone()));
+                    survey.delays.push(waits(what));
+                }
+                None => {}
+            }
         }
         for (document, name) in self.services_within(reach) {
             let (app, spec) = (&document.app, &document.spec.services[name]);
@@ -130,12 +146,14 @@ impl View<'_> {
         peer: &PeerId,
         claim: &Claim,
         placed: &mut BTreeMap<PeerId, u32>,
-        planned: &mut BTreeMap<PeerId, Resources>,
+        Survey { planned, pauses, .. }: &mut Survey,
     ) -> Fate {
         let task = &claim.task;
         let spec = self.service_wanting(task).filter(|spec| spec.mode == Mode::Replicated && !task.app.is_framework());
         let Some((spec, document)) = spec.zip(self.brain.documents().get(&task.app)) else { return Fate::Ends };
-        let finishes = is_apart(&task.slot) || matches!(spec.on_lost, OnLost::Retry(_));
+        let finishes = is_apart(&task.slot)
+            || matches!(spec.on_lost, OnLost::Retry(_))
+            || self.brain.state().lets_finish(peer, spec);
         if claim.state < ClaimState::Stopping && finishes && !claim.need.is_spare() {
             return Fate::Finishes;
         }
@@ -151,7 +169,9 @@ impl View<'_> {
         if claim.need.is_spare() {
             return Fate::Ends;
         }
-        if names.iter().any(|(name, _)| self.switches_away(name, peer)) {
+        if let Some(switch) = names.iter().find_map(|(name, _)| self.drain_switch(name, peer)) {
+            let pause = pauses.entry(switch.volume.clone()).or_insert((switch, BTreeSet::new()));
+            pause.1.insert(self.titled(&task.app.namespace, format!("{}.{}", task.app.name, task.service)));
             return Fate::Moves;
         }
         // A task that joins another's network namespace follows that task.
@@ -185,7 +205,7 @@ impl View<'_> {
         let found = names.find(|(name, _)| {
             volumes::holder(&self.brain.env, name).is_some_and(|(holder, _)| holder == *peer)
                 && self.brain.index().volumes.moves.of_name(name).all(|(_, record)| record.phase.is_settled())
-                && !self.switches_away(name, peer)
+                && self.drain_switch(name, peer).is_none()
         });
         found.map(|(name, _)| unqualify(&name).1.into())
     }

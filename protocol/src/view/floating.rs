@@ -10,6 +10,7 @@ use crate::base::ids::{PeerId, rendezvous};
 use crate::brain::Duty;
 use crate::membership::State;
 use crate::model::floating::Report;
+use crate::model::tolerance::Tolerance;
 use crate::steward::floating::{FAILURES_MAX, Rival, Survey};
 
 /// A peer that has sent no heartbeat for this long has missed one, in ms.
@@ -48,6 +49,7 @@ impl View<'_> {
         let next = self.floating_candidates(address).filter(|(peer, _)| Some(*peer) != holder).min_by_key(rank);
         let env = &self.brain.env;
         let is_next = env.acts_as(next.map(|(peer, _)| peer), self.now.ms) && !env.doubts_identity();
+        let tolerance_ms = env.tolerance().floating_address_ms;
         Survey {
             now_ms: self.now.ms,
             is_listed: all.is_listed(address) && !self.has_departed(&me),
@@ -63,6 +65,8 @@ impl View<'_> {
             }),
             holder,
             is_holder_missed: is_next && holder.is_some_and(|holder| self.misses_only(holder)),
+            // The probes alone take the shortest tolerance.
+            patience_ms: if tolerance_ms > Tolerance::FLOATING_ADDRESS_MS_MIN { tolerance_ms } else { 0 },
             is_next,
             has_relief: self.floating_standby(address, Some(me)) > 0,
         }

@@ -1,11 +1,11 @@
-//! Reports unhealthy tasks in `rialto status` and `rialto explain`.
+//! Reports unhealthy tasks, and those that lose processes for lack of memory, in `rialto status` and `rialto explain`.
 
 use crate::base::ids::AppId;
 use crate::brain::steward;
 use crate::ledger::index::ClaimEntry;
-use crate::model::ServiceSpec;
 use crate::model::health::OnUnhealthy;
 use crate::model::namespace::cli_for;
+use crate::model::{ClaimState, ServiceSpec};
 use crate::steward::unhealthy::{Next, is_unhealthy};
 use crate::view::explain::TASKS_MAX;
 use crate::view::{Reach, View};
@@ -37,6 +37,18 @@ impl View<'_> {
             shown.push(format!("further services with unhealthy tasks: {more}; see `rialto ps -A`"));
         }
         shown
+    }
+
+    /// One warning for each service whose running tasks have lately lost processes for lack of memory.
+    pub(super) fn memory_warnings(&self, reach: Reach) -> Vec<String> {
+        let warnings = self.services_within(reach).filter_map(|(document, name)| {
+            let mut entries = self.brain.index().slots(&document.app, name)?.values().flatten();
+            let is_hit = |entry: &&ClaimEntry| entry.claim.oom_killed && entry.claim.state == ClaimState::Running;
+            let task = &entries.find(|entry| is_hit(entry) && self.is_up_now(&entry.owner))?.claim.task;
+            let task = self.titled(&task.app.namespace, task.to_string());
+            Some(format!("{task} runs out of memory, and the kernel kills its processes; give it more memory"))
+        });
+        warnings.take(WARNINGS_MAX).collect()
     }
 
     /// Describes a service's unhealthy tasks, or only the one in `slot`, and the steward's policy for them.

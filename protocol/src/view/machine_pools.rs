@@ -38,15 +38,15 @@ impl<'a> View<'a> {
     /// The machine that should control all pools, if there are any. Peers may disagree for a moment, which is safe.
     pub fn pool_controller(&self) -> Option<PeerId> {
         let index = self.brain.index();
-        let tests: Vec<_> = index.pools.iter().map(|pool| pool.spec.machine_of()).collect();
-        tests.first()?;
-        let is_pooled = |peer: &PeerId| {
-            let invitation = index.admissions.get(peer).and_then(|(_, admission)| admission.invitation);
-            invitation.is_some_and(|id| tests.iter().any(|machine_of| machine_of(&id).is_some()))
-        };
+        index.pools.iter().next()?;
         let eligible = index.machines.iter().filter(|(peer, _)| self.brain.env.is_eligible_for(Duty::Pools, peer));
         let best = eligible.min_by_key(|(peer, machine)| {
-            (is_pooled(peer), machine.draining, matches!(machine.executor, Executor::None(_)), **peer)
+            (
+                self.brain.state().is_pooled(peer),
+                machine.draining,
+                matches!(machine.executor, Executor::None(_)),
+                **peer,
+            )
         });
         best.map(|(peer, _)| *peer)
     }
@@ -142,6 +142,7 @@ impl<'a> View<'a> {
             let is_job = spec.is_batch() || is_apart(&task.slot) || matches!(spec.on_lost, OnLost::Retry(_));
             let why = match () {
                 () if spec.guard().is_some() => "must not run twice",
+                () if spec.options().keeps_machine => "has `keeps_machine`",
                 () if spec.gang => "belongs to a gang",
                 () if task.app.is_framework() => "belongs to a framework",
                 () if is_job && now.saturating_sub(claim.accepted_at) >= LONG_JOB_MS => "is a long job",
@@ -154,6 +155,14 @@ impl<'a> View<'a> {
             .claims_of(peer)
             .filter(|claim| claim.state < ClaimState::Stopping)
             .find_map(|claim| why(claim))
+    }
+
+    /// Names a task that would need another machine after a drain, as a clause.
+    fn busy_with(&self, peer: &PeerId) -> Option<String> {
+        let work = self.work_on(peer);
+        let first = work.first()?;
+        let service = self.titled(&first.app.namespace, format!("{}.{}", first.app.name, first.service));
+        Some(format!("it runs {service}{}", if work.len() > 1 { " and other services" } else { "" }))
     }
 
     /// Whether a machine drains and has no task left. This peer then knows all its records up to that point, so it
@@ -186,7 +195,9 @@ impl<'a> View<'a> {
                     (true, false) => "alive",
                 }
                 .into(),
-                kept_because: self.volume_keeping(&peer).or_else(|| self.work_keeping(&peer).filter(|_| is_up)),
+                kept_because: self
+                    .volume_keeping(&peer)
+                    .or_else(|| is_up.then(|| self.work_keeping(&peer).or_else(|| self.busy_with(&peer))).flatten()),
             })
         });
         let mut machines: Vec<PoolMachineRow> = rows.collect();

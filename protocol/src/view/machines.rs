@@ -98,7 +98,7 @@ impl View<'_> {
             if self.waits_for_volume(&document.app, spec).is_some() {
                 return 0;
             }
-            let is_held = |entry: &ClaimEntry| is_held(entry, spec.lost_after_ms());
+            let is_held = |entry: &ClaimEntry| is_held(entry, self.brain.env.lost_after_ms(spec, &entry.owner));
             let waits =
                 |claims: &&[ClaimEntry]| claims.iter().any(is_held) || last_machine(claims).is_some_and(is_awaited);
             self.waiting(document, name).filter(waits).count() as u32
@@ -193,6 +193,7 @@ impl View<'_> {
                 .into_iter()
                 .chain(self.health_warnings(reach))
                 .chain(self.exit_warning(reach))
+                .chain(self.memory_warnings(reach))
                 .chain(self.job_warnings(reach))
                 .chain(self.drain_warnings(reach))
                 .chain(self.disk_limit_warnings(reach))

@@ -34,6 +34,8 @@ pub struct OwnMachine {
     pub spare_free: Resources,
     /// The spare tasks that it has evicted since its peer started.
     pub evictions: u64,
+    /// The processes of its tasks that the kernel has killed for memory since then.
+    pub oom_kills: u64,
 }
 
 /// The numbers of a service's tasks in the cluster. Each task counts once, and stopping tasks do not count.
@@ -83,7 +85,15 @@ impl View<'_> {
         let (used, agent) = (index.used(&me), &self.brain.agent);
         let spare_allocated = Resources::of(used.get(SPARE_CPU_MILLIS), used.get(SPARE_MEMORY_BYTES));
         let (spare_free, evictions) = (agent.bidder().spare_free(), agent.evicted());
-        Some(OwnMachine { machine, capacity, allocated, spare_allocated, spare_free, evictions })
+        Some(OwnMachine {
+            machine,
+            capacity,
+            allocated,
+            spare_allocated,
+            spare_free,
+            evictions,
+            oom_kills: agent.oom_kills(),
+        })
     }
 
     /// The members that are not down.

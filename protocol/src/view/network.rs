@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::ids::AppId;
+use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::base::order::OrderBy;
 use crate::base::table::Table;
@@ -20,7 +20,9 @@ impl View<'_> {
     pub fn network_machines(&self) -> Machines {
         let readings = self.brain.index();
         let own = readings.machines.get(&self.brain.me()).and_then(|own| own.network);
-        let others = self.subnet_owners().into_iter().map(|(_, machine)| machine);
+        // Without a route, a connection to a task would end with an error before the tolerance does.
+        let is_routed = |peer: &PeerId| self.is_up_now(peer) || self.brain.env.tolerates_any(self.now.ms, peer);
+        let others = self.subnets_of(is_routed).into_iter().map(|(_, machine)| machine);
         let members = readings.listeners.iter().filter(|(peer, _)| !self.has_departed(peer));
         let addresses = members.map(|(peer, listeners)| (*peer, listeners.addresses.clone())).collect();
         let overflow = own.and_then(|own| readings.overflow_in_use(&self.brain.me(), own.range));
@@ -35,14 +37,17 @@ impl View<'_> {
 
     /// The machines that have a subnet and are not down, each with its task range. They are sorted by id.
     pub fn subnet_owners(&self) -> Vec<(Range, MachineNet)> {
+        self.subnets_of(|peer| self.is_up_now(peer))
+    }
+
+    fn subnets_of(&self, is_there: impl Fn(&PeerId) -> bool) -> Vec<(Range, MachineNet)> {
         let readings = self.brain.index();
         let owners = readings.machines.iter().filter_map(|(peer, machine)| {
             let (range, subnet) = (machine.network?.range, machine.network?.subnet?);
             let is_its_own = readings.owner_of(subnet) == Some(*peer);
-            let is_there = self.brain.members().state(peer) <= State::Suspect;
             let net =
                 || MachineNet { peer: *peer, name: machine.name.clone(), subnet, addresses: machine.addresses.clone() };
-            (is_its_own && is_there).then(|| (range, net()))
+            (is_its_own && is_there(peer)).then(|| (range, net()))
         });
         owners.collect()
     }
@@ -109,7 +114,7 @@ impl View<'_> {
         for entry in claims.flatten() {
             let claim = &entry.claim;
             let Some(address) = claim.address.filter(|_| !claim.state.has_ended()) else { continue };
-            if self.brain.members().state(&entry.owner) > State::Suspect {
+            if !self.is_up_now(&entry.owner) && !self.brain.env.tolerates(self.now.ms, &entry.owner, claim) {
                 continue;
             }
             let mut networks = self.networks_of(&claim.task);

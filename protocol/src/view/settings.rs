@@ -8,6 +8,7 @@ use crate::base::ids::{PeerId, rendezvous};
 use crate::brain::Duty;
 use crate::ledger::index::settings::Owners;
 use crate::model::setting::{Entry, Report, Setting, Topic, key, scope_and_name};
+use crate::model::tolerance::Tolerance;
 
 impl View<'_> {
     /// The settings of a topic in all scopes.
@@ -23,6 +24,11 @@ impl View<'_> {
     pub fn setting<T: Topic>(&self, scope: &str, name: &str) -> Option<Setting<T>> {
         let key = key(T::NAME, scope, name);
         read((&key, self.brain.index().setting(&key)?))
+    }
+
+    /// How long the cluster tolerates a silent machine.
+    pub fn tolerance(&self) -> Tolerance {
+        self.brain.env.tolerance()
     }
 
     /// Whether a topic has a setting in any scope.

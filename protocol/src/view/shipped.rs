@@ -92,7 +92,9 @@ impl View<'_> {
         can_store: impl Fn(&PeerId) -> bool,
     ) -> Vec<PeerId> {
         let (index, lasting) = (self.brain.index(), self.lasting(holders));
-        let missing = COPIES.saturating_sub(lasting.len());
+        let is_permanent = |peer: &PeerId| !self.brain.state().is_pooled(peer);
+        let permanent: Vec<PeerId> = lasting.iter().copied().filter(is_permanent).collect();
+        let missing = COPIES.saturating_sub(permanent.len());
         if missing == 0 || holders.is_empty() {
             return Vec::new();
         }
@@ -104,7 +106,11 @@ impl View<'_> {
                 && !holders.contains(peer)
                 && can_store(peer)
         });
-        self.machines_for_copies(&lasting, others.map(|(peer, _)| *peer), ring, missing)
+        let (preferred, pooled): (Vec<PeerId>, Vec<PeerId>) = others.map(|(peer, _)| *peer).partition(is_permanent);
+        let mut targets = self.machines_for_copies(&permanent, preferred, ring, missing);
+        let missing = COPIES.saturating_sub(lasting.len() + targets.len());
+        targets.extend(self.machines_for_copies(&lasting, pooled, ring, missing));
+        targets
     }
 
     /// The holders whose copies count. A draining machine is about to go.

@@ -210,7 +210,12 @@ impl Simulation {
             let task = &container.spec.task;
             specs.get(&names::of_app(&task.app))?.services.get(&task.service)
         });
-        let replaced_ms = services.map(ServiceSpec::lost_after_ms).max().unwrap_or(0);
+        let tolerance_ms = read_view(&self.world, |view| view.tolerance().machine_ms).unwrap_or(0);
+        let wait_ms = |service: &ServiceSpec| match service.awaits_tolerance() || service.container.mounts.has_named() {
+            true => service.lost_after_ms().max(tolerance_ms),
+            false => service.lost_after_ms(),
+        };
+        let replaced_ms = services.map(wait_ms).max().unwrap_or(0);
         let is_alone = self.up().len() == self.lose.len() + 1;
         let wanted = specs.values().filter(|_| is_alone).flat_map(|spec| spec.services.values());
         wanted.filter_map(|service| service.stop_when_isolated_ms).fold(replaced_ms, u64::max)

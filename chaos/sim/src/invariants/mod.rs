@@ -159,6 +159,8 @@ pub const SUMMARIES: &str = "peaks-are-kept";
 pub const PRIORITY: &str = "priority-order";
 /// A starving gang gets a hold and starts, and no hold outlives its steward.
 pub const HOLDS: &str = "no-starvation";
+/// A restart, a short outage or a drain takes no room, mirror or connection from a task that is well.
+pub const NO_OUTAGE: &str = "no-outage";
 /// Namespaces that compete for capacity reach their weighted shares and keep them.
 pub const FAIR_SHARE: &str = "fair-share";
 /// A guarantee is returned in time, and no other namespace preempts within it.

@@ -41,6 +41,7 @@ mod mixed_versions;
 mod notify;
 mod one_off;
 mod order;
+mod outages;
 mod overload;
 mod packed_frames;
 mod places;

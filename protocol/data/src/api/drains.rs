@@ -13,6 +13,9 @@ pub struct DrainReport {
     pub moving: u32,
     /// The tasks that stop without a replacement, or that run to their end on the machine.
     pub warnings: Vec<String>,
+    /// The services that pause while their mirror switches over.
+    #[serde(default)]
+    pub pauses: Vec<String>,
     /// Why the drain cannot end without a user's help.
     pub obstacles: Vec<String>,
     /// What the drain still waits for. It has ended when this is empty.

@@ -145,7 +145,7 @@ pub struct EvennessRow {
 /// A planned move of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MoveRow {
-    /// `app.service.slot`.
+    /// `app.service.slot`, or `volume NAME` for the primary of a mirror.
     pub task: String,
     pub from: String,
     pub to: String,

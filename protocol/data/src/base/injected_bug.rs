@@ -178,6 +178,22 @@ pub enum HoldBug {
     OutliveSteward,
 }
 
+/// A bug that turns a small event into an outage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OutageBug {
+    /// A task that restarts loses its room to pending services.
+    LoseRoom,
+    /// A service that only one machine can run waits behind those that could run anywhere.
+    IgnoreTies,
+    /// A mirror stays on a machine that has no room for its tasks.
+    StayCrowded,
+    /// Harmful reactions do not wait for the tolerance.
+    NoPatience,
+    /// A drain stops the users of a mirror before the mirror can switch over.
+    StopUsersEarly,
+}
+
 /// A bug in the resizing of tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

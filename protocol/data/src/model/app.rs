@@ -342,8 +342,8 @@ impl ServiceSpec {
     /// wait for a daemon that is stalled or restarting. Tasks for which a duplicate is costly keep it.
     #[doc(hidden)]
     pub fn skips_lost_after(&self) -> bool {
-        let avoids_duplicates = self.guard().is_some() || self.stop_when_isolated_ms.is_some() || self.gang;
-        self.lost_after_ms.is_none() && !self.is_batch() && self.schedule.is_none() && !avoids_duplicates
+        let avoids_duplicates = self.guard().is_some() || self.stop_when_isolated_ms.is_some();
+        self.lost_after_ms.is_none() && !self.awaits_tolerance() && !avoids_duplicates
     }
 
     /// Like [`ServiceSpec::lost_after_ms`], for a machine that may be known to be unreachable.

@@ -1,6 +1,6 @@
 //! Machine pools: their definitions, the names of their machines, and the reports of their controller.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -232,7 +232,19 @@ pub struct PoolReport {
     /// Whether the pool can add no capacity at present, so that pending tasks may grow another pool.
     pub is_exhausted: bool,
     pub problems: Vec<String>,
+    /// The services that fit the shape, but not the machines that the provider has delivered. The pool does not grow
+    /// for them, even after it has deleted those machines.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[doc(hidden)]
+    pub misfits: BTreeSet<Misfit>,
 }
+
+/// Identifies one revision of a service under one definition of a pool.
+#[doc(hidden)]
+pub type Misfit = u64;
+/// The maximum number of misfits in a report.
+#[doc(hidden)]
+pub const MISFITS_MAX: usize = 64;
 
 impl PoolReport {
     /// Adds a problem, within the limits of a report.
@@ -244,7 +256,9 @@ impl PoolReport {
 
     #[doc(hidden)]
     pub fn is_valid(&self) -> bool {
-        self.problems.len() <= PROBLEMS_MAX && self.problems.iter().all(|text| text.len() <= 4 * PROBLEM_CHARS_MAX)
+        self.misfits.len() <= MISFITS_MAX
+            && self.problems.len() <= PROBLEMS_MAX
+            && self.problems.iter().all(|text| text.len() <= 4 * PROBLEM_CHARS_MAX)
     }
 }
 

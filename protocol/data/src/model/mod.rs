@@ -118,6 +118,7 @@ pub mod task;
 pub mod template;
 pub mod tls;
 pub mod token;
+pub mod tolerance;
 pub mod traffic;
 pub mod volume;
 pub mod volume_move;

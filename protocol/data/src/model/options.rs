@@ -62,6 +62,9 @@ pub struct ServiceOptions {
     /// The service's part in the drills of its app.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drill: Option<DrillPolicy>,
+    /// Whether a pool must not move the service's tasks in order to shrink.
+    #[serde(skip_serializing_if = "is_default")]
+    pub keeps_machine: bool,
 }
 
 /// Limits the output that a machine keeps of each task.

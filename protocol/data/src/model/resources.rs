@@ -17,6 +17,12 @@ use serde::{Deserialize, Serialize};
 pub const CPU_MILLIS: &str = "cpu_millis";
 /// Bytes of memory.
 pub const MEMORY_BYTES: &str = "memory_bytes";
+/// Among the limits that the executor gets for a task: its memory reservation, in bytes and in thousandths of the
+/// machine's memory.
+#[doc(hidden)]
+pub const RESERVED_MEMORY_BYTES: &str = "reserved_memory_bytes";
+#[doc(hidden)]
+pub const RESERVED_MEMORY_PERMILLE: &str = "reserved_memory_permille";
 /// What a spare task has instead of [`CPU_MILLIS`].
 pub const SPARE_CPU_MILLIS: &str = "spare_cpu_millis";
 /// What a spare task has instead of [`MEMORY_BYTES`].

@@ -20,8 +20,10 @@ pub struct TaskSample {
     pub claim: ClaimId,
     /// The mean since the previous measurement, in thousandths of a core.
     pub cpu_millis: u64,
-    /// The working set, which excludes inactive file pages.
+    /// The memory that the task needs, which excludes the cache that the kernel can reclaim.
     pub memory_bytes: u64,
+    /// The processes that the kernel has killed for memory since the previous measurement.
+    pub oom_kills: u64,
 }
 
 impl MachineSample {
@@ -32,6 +34,6 @@ impl MachineSample {
 
 impl TaskSample {
     pub fn new(claim: ClaimId, cpu_millis: u64, memory_bytes: u64) -> Self {
-        Self { claim, cpu_millis, memory_bytes }
+        Self { claim, cpu_millis, memory_bytes, oom_kills: 0 }
     }
 }

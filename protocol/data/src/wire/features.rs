@@ -71,6 +71,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_POOL, Flag(route::FEATURE, |one| !one.options().routes.is_empty()), None),
         (PROTOCOL_POOL, Flag("logging", |one| one.options().logging != Logging::default()), Some(USUAL_LOGS)),
         (PROTOCOL_TRUST, Flag("x-rialto.drill", |one| one.options().drill.is_some()), None),
+        (PROTOCOL_TRUST, Flag("x-rialto.keeps_machine", |one| one.options().keeps_machine), None),
         (PROTOCOL_TRUST, Flag("a drill", |one| one.container.options().drill.is_some()), None),
     ]
 };

@@ -99,6 +99,7 @@ impl Agent {
         solicit: &Arc<Solicit>,
         until_ms: u64,
     ) -> BidResponse {
+        env.review_kept_rooms();
         let own = env.state.index().machines.get(&env.cx.me());
         let unfit = own.and_then(|machine| rules::unfit_for_namespace(env, &solicit.app, machine));
         let unfit = unfit.or_else(|| decline_shared_network(env, &solicit.app, &solicit.service));
@@ -132,7 +133,10 @@ impl Agent {
             let queued = BidResponse::Decline(Decline { auction: solicit.auction, reason: DeclineReason::Queued });
             return self.bidder.repeated_bid(steward, solicit, images).unwrap_or(queued);
         }
+        let for_service = self.closed_to(env, &solicit.app, &solicit.service);
+        let closed = std::mem::replace(&mut self.bidder.closed, for_service);
         let response = self.bid_within_quota(env, steward, solicit, until_ms, images, bid);
+        self.bidder.closed = closed;
         self.bidder.held_back.0.clear();
         if let BidResponse::Bid(bid) = &response {
             // This peer may not have measured the steward yet.
@@ -185,7 +189,7 @@ impl Agent {
         if award.slots.len() > reservation.count as usize || reservation.steward != from || !is_allowed {
             return env.cx.send(from, nack(NackReason::TooMany));
         }
-        if self.bidder.closed.is_some() {
+        if self.closed_to(env, &award.app, &award.service).is_some() {
             return env.cx.send(from, nack(NackReason::Draining));
         }
         let fits = match env.shares() {
@@ -367,7 +371,7 @@ impl Agent {
             pull: award.pull,
             command: award.command.clone(),
             environment,
-            limits: award.limits.clone(),
+            limits: self.with_reservation(award.limits.clone(), claim),
             // A sidecar's reservation is part of its owner's, so it does not tell the sidecar's weight. A system task
             // has no reservation.
             reserved_cpu_millis: match award.container.network.sidecar || award.container.options().has_system_mark() {

@@ -2,8 +2,10 @@
 
 use super::Agent;
 use crate::base::codec::encode;
+use crate::base::ids::AppId;
 use crate::brain::context::Urgency;
 use crate::brain::env::{Env, Signal};
+use crate::brain::rules;
 use crate::ledger::record::Kind;
 use crate::model::{Executor, Machine};
 use crate::wire::market::{DeclineReason, full};
@@ -31,7 +33,19 @@ impl Agent {
     }
 
     pub(super) fn update_availability(&mut self, draining: bool) {
-        self.bidder.closed = if let Some(reason) = &self.no_executor {
+        self.bidder.closed = self.obstacle(draining);
+    }
+
+    /// Why this machine refuses a service's tasks. A drain does not refuse those that [`rules::ignores_drain`] names.
+    pub(super) fn closed_to(&self, env: &Env, app: &AppId, service: &str) -> Option<DeclineReason> {
+        let closed = self.bidder.closed.clone()?;
+        let spec = env.state.desired_service(app, service).filter(|_| closed == DeclineReason::Draining);
+        let is_exempt = spec.is_some_and(|spec| rules::ignores_drain(env, app, &env.cx.me(), spec));
+        if is_exempt { self.obstacle(false) } else { Some(closed) }
+    }
+
+    fn obstacle(&self, draining: bool) -> Option<DeclineReason> {
+        if let Some(reason) = &self.no_executor {
             Some(DeclineReason::NoExecutor(reason.clone()))
         } else if draining {
             Some(DeclineReason::Draining)
@@ -43,7 +57,7 @@ impl Agent {
             Some(DeclineReason::NoExecutor("still stopping the tasks of its previous identity".into()))
         } else {
             self.disk_full.then(|| DeclineReason::Full(full::DISK.into()))
-        };
+        }
     }
 
     /// Notes the disk's free space for the next clock report. Only the first measurement causes a report.

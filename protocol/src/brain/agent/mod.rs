@@ -7,7 +7,8 @@
 //! - `history_share`: bounds the finished claims of the whole cluster.
 //! - `start_rate`: limits the rate at which tasks are accepted.
 //! - `offers`: offers freed capacity to pending services in priority order.
-//! - `holds`: keeps freed capacity for a large task or a gang that starves.
+//! - `tied`: offers it first to the services that can run nowhere else.
+//! - `holds`: keeps freed capacity for a task that restarts, and for a large task or a gang that starves.
 //! - `turns`: divides free capacity among namespaces.
 //! - `quota`: enforces limits and verifies plans to preempt other namespaces.
 //! - `disk`: kills the tasks that write beyond the disk limit of their namespace.
@@ -27,6 +28,7 @@
 //! - `shared_network`: places and stops the tasks that join the network namespace of another.
 //! - `repair`: derives the specs of running tasks that were lost with a damaged ledger.
 //! - `rights`: draws and returns the rights that tasks need under a hard limit.
+//! - `switches`: keeps the users of a mirror running until a drain can switch it over.
 //! - `global`: stops the tasks of global services last when the machine drains.
 //! - `isolation`: stops the tasks that must not run on an isolated machine.
 //! - `leases`: acquires leases from the lock group for the tasks that need one.
@@ -34,6 +36,7 @@
 //! - `traffic`: reports the requests that this machine's proxy serves.
 //! - `samples`: passes on the measured use of tasks.
 //! - `peaks`: reports the peak use of services to their stewards.
+//! - `oom_kills`: reports the processes of running tasks that the kernel has killed.
 //! - `spare`: estimates the spare capacity, and evicts spare tasks.
 //! - `machine`: follows this machine's description and measurements.
 
@@ -54,6 +57,7 @@ mod leases;
 mod live_changes;
 mod machine;
 mod offers;
+mod oom_kills;
 mod open_requests;
 mod order;
 mod orphans;
@@ -70,7 +74,9 @@ mod shared_network;
 mod spare;
 mod start_rate;
 mod stop;
+mod switches;
 mod tasks;
+mod tied;
 mod traffic;
 mod turns;
 mod volumes;
@@ -103,6 +109,8 @@ pub(crate) struct Agent {
     quotas: quota::Quotas,
     disk: disk::DiskLimits,
     turns: turns::Turns,
+    tied: tied::TiedServices,
+    switches: switches::Switches,
     evictions: spare::Evictions,
     /// The replacements that stewards have asked this machine to prepare.
     preparations: prepare::LocalPreparations,
@@ -112,6 +120,7 @@ pub(crate) struct Agent {
     orphans: orphans::Orphans,
     proxy: traffic::ProxyUse,
     peaks: peaks::Peaks,
+    oom_kills: oom_kills::OomKills,
     resizes: resize::Resizes,
     /// Images that are present on this machine.
     images: BTreeSet<String>,
@@ -143,6 +152,8 @@ pub(crate) struct Agent {
     overdue_ms: Option<u64>,
     /// Capacity was freed, and pending services may fit now.
     capacity_freed: bool,
+    /// Capacity was freed, and the waiting solicitations have not been answered since.
+    has_stale_waiting: bool,
     /// The monotonic time since which this machine has been isolated, in ms.
     isolated_since_ms: Option<u64>,
     /// Services that recently got an offer, each with the monotonic time before which it gets no other, in ms.
@@ -158,6 +169,7 @@ impl Agent {
             .copied()
             .chain([self.cleanup_ms])
             .chain(self.overdue_ms)
+            .chain(self.has_stale_waiting.then_some(0))
             .chain(self.quotas.deadline())
             .chain(self.bundles.deadline())
             .chain(self.turns.again_ms)
@@ -219,12 +231,16 @@ impl Agent {
 
     pub(super) fn tick(&mut self, env: &mut Env) {
         self.follow_holds(env);
+        env.review_kept_rooms();
+        self.capacity_freed |= std::mem::take(&mut env.kept_rooms.has_released);
         let (late, freed) = self.bidder.expire(env.cx.now().ms);
         for (steward, decline) in late {
             env.cx.send(steward, Message::Decline(decline));
         }
         if freed {
             self.offer_again_soon(env);
+        }
+        if std::mem::take(&mut self.has_stale_waiting) || freed {
             let again = self.bidder.look_again();
             self.solicited_again(env, again);
         }

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use super::Agent;
+use super::holds::keeps_room_here;
 use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::env::Env;
@@ -22,7 +23,7 @@ use crate::wire::market::{Offer, Solicit};
 /// Maximum number of pending services considered in one pass.
 pub(super) const CANDIDATES_MAX: usize = 64;
 /// Maximum number of queue entries scanned in one pass. Entries of former stewards are skipped.
-const SCANNED_MAX: usize = 1_024;
+pub(super) const SCANNED_MAX: usize = 1_024;
 /// Maximum number of offers in one pass.
 pub(super) const OFFERS_MAX: usize = 8;
 /// Minimum interval between offers for one service, in ms. If an offer was not taken, something else blocks its
@@ -52,6 +53,11 @@ impl Agent {
         }
         let now = env.cx.now().ms;
         self.offered.retain(|_, until_ms| *until_ms > now);
+        env.review_kept_rooms();
+        if before.is_some_and(|solicit| keeps_room_here(env, &solicit.app, &solicit.service)) {
+            return None;
+        }
+        self.offer_to_tied(env, before);
         if env.shares().is_some() {
             if let Some(solicit) = before {
                 return self.offer_in_turn(env, before, solicit.need.is_spare());

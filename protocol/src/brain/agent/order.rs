@@ -236,9 +236,11 @@ impl Agent {
                 continue;
             }
             let is_ending = |entry: &ClaimEntry| {
+                let is_drained = is_drain && env.state.is_draining(&entry.owner);
+                let is_leaving = is_drained && !self.switches.is_delayed(&entry.claim.task);
                 !entry.claim.state.has_ended()
                     && env.peers.members().state(&entry.owner) <= State::Suspect
-                    && (self.is_ending(env, document, &entry.claim) || is_drain && env.state.is_draining(&entry.owner))
+                    && (self.is_ending(env, document, &entry.claim) || is_leaving)
             };
             let slots = env.state.index().slots(&document.app, dependent);
             found.are_ending = slots.is_some_and(|slots| slots.values().flatten().any(is_ending))

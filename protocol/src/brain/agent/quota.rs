@@ -92,7 +92,10 @@ impl Agent {
         if !account.quota.limit.0.is_empty() && !is_planned && !self.is_prepared(solicit) {
             let mut limit = Headroom::under(&account.quota.limit, &account.held);
             limit.take(&bidder.earmarked_for(namespace), 1);
-            limit.take(&Holds::of(env).amounts_before(env, &solicit.app, &solicit.service), 1);
+            if !env.keeps_room(&solicit.app, &solicit.service) {
+                limit.take(&Holds::of(env).amounts_before(env, &solicit.app, &solicit.service), 1);
+            }
+            limit.take(&env.amounts_kept_from(&solicit.app, &solicit.service), 1);
             bounds.push((Hold::Limit, limit));
         }
         bounds.extend(solicit.pinned.then(|| (Hold::Guarantees, shares.pinned_headroom(account))));

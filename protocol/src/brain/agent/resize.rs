@@ -25,7 +25,7 @@ use crate::brain::rules::holds::Holds;
 use crate::effect::Output;
 use crate::ledger::store_op::Local;
 use crate::model::auto_resources::SIZED;
-use crate::model::resources::{CPU_MILLIS, MEMORY_BYTES};
+use crate::model::resources::{CPU_MILLIS, MEMORY_BYTES, RESERVED_MEMORY_BYTES, RESERVED_MEMORY_PERMILLE};
 use crate::model::{Claim, ClaimState, Resources, ServiceSpec, TaskSpec};
 use crate::placement::shares::Headroom;
 
@@ -50,6 +50,17 @@ impl Agent {
         if resizable(env, claim).is_some_and(|service| !has_size(claim, service)) {
             self.resizes.due_ms = Some(env.cx.now().ms);
         }
+    }
+
+    /// Adds a claim's memory reservation to its limits, so that the kernel can protect it.
+    pub(super) fn with_reservation(&self, mut limits: Resources, claim: &Claim) -> Resources {
+        let bytes = claim.need.get(MEMORY_BYTES);
+        if bytes > 0 {
+            let capacity = self.bidder.capacity.get(MEMORY_BYTES).max(1);
+            limits.set(RESERVED_MEMORY_BYTES, bytes);
+            limits.set(RESERVED_MEMORY_PERMILLE, bytes.saturating_mul(1_000).div_ceil(capacity));
+        }
+        limits
     }
 
     /// Whether a task is smaller than its service's size.
@@ -89,6 +100,9 @@ impl Agent {
             if after < before || after > before && self.may_grow(env, &claim, (name, after - before), allowed) {
                 self.bidder.resize(&id, name, after);
                 claim.need.set(name, after);
+                // The kills so far say nothing about the new size.
+                claim.oom_killed &= name != MEMORY_BYTES;
+                self.bidder.claims.entry(id).and_modify(|mine| mine.claim.oom_killed = claim.oom_killed);
                 self.capacity_freed |= after < before;
                 is_changed = true;
             }
@@ -97,6 +111,7 @@ impl Agent {
         if claim.need.get(MEMORY_BYTES) < service.reserved(MEMORY_BYTES) && spec.limits.get(MEMORY_BYTES) > 0 {
             limits.set(MEMORY_BYTES, spec.limits.get(MEMORY_BYTES));
         }
+        let limits = self.with_reservation(limits, &claim);
         if is_changed {
             self.write_claim(env, &claim, Urgency::Now);
             self.rights_freed(env, &claim.task.app.namespace);
@@ -125,7 +140,10 @@ impl Agent {
         if env.cx.resize_bug == Some(ResizeBug::GrowUnchecked) {
             return true;
         }
-        if self.bidder.closed.is_some() || !self.bidder.has_room_to_grow(&growth) {
+        let mut needed = self.kept_from(env, &claim.task.app, "");
+        needed.0.retain(|kept, _| kept == name);
+        needed.add(&growth);
+        if self.bidder.closed.is_some() || !self.bidder.has_room_to_grow(&needed) {
             return false;
         }
         let allowed = allowed.entry(namespace.clone()).or_insert_with(|| self.allowed_growth(env, &claim.task.app));
@@ -147,6 +165,7 @@ impl Agent {
         limit.take(&self.bidder.earmarked_for(namespace), 1);
         // No service has an empty name, so all holds come first.
         limit.take(&Holds::of(env).amounts_before(env, app, ""), 1);
+        limit.take(&env.amounts_kept_from(app, ""), 1);
         let (mut claims, mut allowed) = (rules::active_claims(env, namespace), BTreeSet::new());
         claims.order_by_key(|claim| claim.id);
         for (claim, service) in claims.into_iter().filter_map(|claim| Some((claim, resizable(env, claim)?))) {

@@ -7,6 +7,7 @@ use crate::model::sample::MachineSample;
 impl Agent {
     pub(in crate::brain) fn sampled(&mut self, env: &mut Env, sample: &MachineSample) {
         self.estimate_spare(env, sample);
+        self.follow_oom_kills(env, sample);
         self.peaks.sampled(env, sample);
     }
 }

@@ -43,7 +43,7 @@ impl Agent {
             || app.is_none_or(|app| env.is_plausible_steward(&app, &by))
         {
             match why {
-                StopReason::Draining if self.is_sidecar(&id) => {}
+                StopReason::Draining if self.is_sidecar(&id) || self.ask_for_switch(&id) => {}
                 StopReason::Outdated | StopReason::Draining | StopReason::Duplicate => {
                     self.disrupt(env, id, Disruption::Command(why));
                 }

@@ -12,7 +12,7 @@ use crate::base::codec::decode;
 use crate::base::ids::ClaimId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::Urgency;
-use crate::brain::env::Env;
+use crate::brain::env::{Env, may_keep_room};
 use crate::brain::{rules, volumes};
 use crate::effect::Effect;
 use crate::event::TaskReport;
@@ -136,6 +136,7 @@ impl Agent {
             TaskReport::Exited { exit_code, oom_killed, ended_at } => {
                 // A task that was stopped before it started gets no start time.
                 claim.started_at = claim.started_at.or((!stopping).then_some(ended_at));
+                self.oom_kills.count += u64::from(oom_killed && !claim.oom_killed);
                 (claim.exit_code, claim.oom_killed, claim.ended_at) = (Some(exit_code), oom_killed, Some(ended_at));
                 claim.state = if stopping { stopped } else { ClaimState::Exited };
                 if mine.stopping == Some(StopReason::Overdue) {
@@ -232,6 +233,11 @@ impl Agent {
             self.expect_surplus(env.cx.now().ms);
         }
         self.capacity_freed = true;
+        if may_keep_room(claim) {
+            // The room is kept only once the caller has written the claim.
+            self.has_stale_waiting = true;
+            return;
+        }
         let again = self.bidder.look_again();
         self.solicited_again(env, again);
     }

@@ -55,6 +55,7 @@ pub(super) struct Context {
     copy_bug: Option<CopyBug>,
     pub(super) sleep_bug: Option<SleepBug>,
     pub(super) hold_bug: Option<crate::base::injected_bug::HoldBug>,
+    pub(super) outage_bug: Option<crate::base::injected_bug::OutageBug>,
     pub(super) summary_bug: Option<crate::base::injected_bug::SummaryBug>,
     pub(super) resize_bug: Option<crate::base::injected_bug::ResizeBug>,
     /// The user whose request is being handled.
@@ -84,6 +85,7 @@ impl Context {
             copy_bug: None,
             sleep_bug: None,
             hold_bug: None,
+            outage_bug: None,
             summary_bug: None,
             resize_bug: None,
             config,

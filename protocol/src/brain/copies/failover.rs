@@ -1,5 +1,7 @@
 //! A secondary's decision to take over from the primary.
 //!
+//! A failover kills the primary's tasks, so it waits for the tolerance. It is dropped if the machine returns first.
+//!
 //! The secondaries rank themselves, and each waits for the turns of those before it. An order is always safe: the copy
 //! promotes itself only if the register names it as in sync, and only once it no longer hears the primary.
 
@@ -12,15 +14,13 @@ use crate::membership::State;
 use crate::model::copies::{Intent, Role};
 use crate::model::copy_records::CopyRecord;
 
-/// How long the primary's machine may be suspect before a copy is ordered to take over, in ms. A live one refutes sooner.
-const SUSPECT_MS: u64 = 1_000;
 /// How long a copy waits while it still hears the primary, in ms. Only the daemon is gone then, and it may return.
 const PATIENCE_MS: u64 = 30_000;
 /// The same after a shutdown, for which the primary may be handing over, in ms.
 const SHUTDOWN_MS: u64 = 3_000;
-/// How long a copy may follow no primary although the primary's record shows no problem, in ms. That machine may hang
-/// or be unable to write records.
-const ORPHANED_MS: u64 = 15_000;
+/// How long beyond the tolerance a copy may follow no primary although the primary's record shows no problem, in ms.
+/// That machine may hang or be unable to write records.
+const ORPHANED_MS: u64 = 5_000;
 /// How long each secondary has before the next one tries too, in ms.
 const TURN_MS: u64 = 4_000;
 
@@ -90,17 +90,14 @@ impl Timers {
             }
             review.by(now + SOON_MS);
         }
-        let is_gone = match members.state(&primary) {
-            State::Down => true,
-            State::Suspect => {
-                review.is_due(env, members.since(&primary).unwrap_or(now) + env.wait_for_all_ms(SUSPECT_MS, 6))
-            }
-            // The record of a machine that this peer does not know yet may be on its way.
-            State::Alive | State::Left => false,
-        };
-        let is_abandoned = self
-            .orphaned_ms
-            .is_some_and(|since_ms| review.is_due(env, since_ms + env.wait_for_all_ms(ORPHANED_MS, 48)));
+        let down_ms = members.since(&primary).filter(|_| members.state(&primary) == State::Down);
+        let is_gone = down_ms.is_some_and(|down_ms| {
+            review.is_due(env, down_ms.saturating_add(group.lost_after_ms(env.patience_ms(&primary))))
+        });
+        let is_abandoned = self.orphaned_ms.is_some_and(|since_ms| {
+            let wait_ms = group.lost_after_ms(env.tolerance().machine_ms).saturating_add(ORPHANED_MS);
+            review.is_due(env, since_ms.saturating_add(wait_ms.max(env.wait_for_all_ms(ORPHANED_MS, 48))))
+        });
         (is_gone || is_abandoned).then_some(PATIENCE_MS)
     }
 }

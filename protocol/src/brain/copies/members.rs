@@ -140,11 +140,18 @@ fn choose(
     is_eligible: impl Fn(&PeerId) -> bool,
 ) -> BTreeSet<PeerId> {
     let (me, index, count) = (env.cx.me(), env.state.index(), usize::from(layout.granted));
-    let flaws = |peer: &PeerId| [lost.contains(peer), layout.leaving == Some(*peer), group.cannot_run(peer).is_some()];
+    let flaws = |peer: &PeerId| {
+        [
+            lost.contains(peer),
+            layout.leaving == Some(*peer),
+            group.cannot_run(peer).is_some(),
+            env.state.is_pooled(peer),
+        ]
+    };
     let leading = group.blocks().first().map_or(&layout.members, |(_, first)| &first.layout().members);
     let others = layout.members.iter().copied().filter(|peer| *peer != me);
     // Only a volume that lacks copies pays for a look at every machine.
-    let outsiders: Vec<PeerId> = match others.clone().filter(|peer| flaws(peer) == [false; 3]).count() + 1 < count {
+    let outsiders: Vec<PeerId> = match others.clone().filter(|peer| flaws(peer) == [false; 4]).count() + 1 < count {
         true => env.peers.members().live().collect(),
         false => leading.iter().copied().collect(),
     };

@@ -170,6 +170,8 @@ impl Copies {
             }
             _ if self.is_idle() => {}
             Applied::Machine { owner, .. } => self.machine_changed(now, owner),
+            // The steward may report that the tasks fit no longer.
+            Applied::Status { app } if self.declaring.contains(app) => self.review.by(now + SOON_MS),
             Applied::Volume { .. }
             | Applied::Conversion { .. }
             | Applied::AwaitedVolume { .. }
@@ -214,6 +216,7 @@ impl Copies {
             return self.review.by(now + SOON_MS);
         }
         let mut standby = BTreeSet::new();
+        agent.forget_switches(env);
         for id in self.own.keys().copied().collect::<Vec<_>>() {
             self.review_copy(env, agent, id, &mut standby);
         }

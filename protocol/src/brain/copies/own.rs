@@ -23,6 +23,8 @@ use crate::wire::{PROTOCOL_TRUST, StopReason};
 
 /// How long a user's promotion stays on record, in ms.
 const PROMOTION_MS: u64 = 120_000;
+/// The interval at which the next primary renews the room for the volume's tasks, in ms.
+const EXPECT_AGAIN_MS: u64 = 5_000;
 /// The interval between scrubs, in ms.
 const SCRUB_MS: u64 = 30 * 86_400_000;
 /// How long the record of a removal outlives the last known copy, in ms. A machine may have created a copy just before
@@ -175,7 +177,13 @@ impl OwnCopy {
             if record.promotion.is_some_and(|asked| asked.accept_data_loss) {
                 record.supersedes = superseded_by_promotion(env, &subject.volume.id, block);
             }
-            return self.failover.decide(env, review, subject, record);
+            let intent = self.failover.decide(env, review, subject, record);
+            let is_next = block.copy(&block.primary()).is_some_and(|primary| primary.switches_to == Some(me));
+            if is_next || matches!(intent, Intent::Promote { .. }) {
+                agent.expect_tasks(env, &subject.demand.ties.tasks);
+                review.by(env.cx.now().ms + EXPECT_AGAIN_MS);
+            }
+            return intent;
         }
         self.failover = Default::default();
         let report = self.report.as_ref().unwrap_or(&record.report);

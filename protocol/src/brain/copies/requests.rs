@@ -82,6 +82,10 @@ pub(crate) fn plan_promotion(
     };
     obstacle
         .or_else(|| group.cannot_run(&peer))
+        .or_else(|| (group.runs_on(&primary) && group.is_crowded(&peer)).then(|| "it has no room for the tasks".into()))
+        .or_else(|| {
+            group.work_on(&primary).map(|task| format!("{task} uses the volume; try again when it has finished"))
+        })
         .or_else(|| group.budget_conflict())
         .map_or(Ok(peer), |why| refuse(&why))
 }

@@ -7,7 +7,6 @@ use crate::brain::rules;
 use crate::brain::volumes::Ties;
 use crate::market::bidder::LocalClaim;
 use crate::model::{Claim, ClaimState, ServiceSpec};
-use crate::wire::StopReason;
 
 /// Why the tasks of a volume stop.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +40,8 @@ pub(super) fn unfinished_work(env: &Env, users: &[&Claim]) -> Option<String> {
 }
 
 /// Asks for the stop of a volume's tasks. Returns what that waits for, or `None` once all have ended. Tasks with a budget
-/// stop first, so that the others are not down while those wait for their permits.
+/// stop first, so that the others are not down while those wait for their permits. They stop one
+/// service after another in a fixed order, or two volumes could each hold a permit that the other needs.
 pub(super) fn stop_users(env: &mut Env, agent: &mut Agent, id: &VolumeId, ties: &Ties, cause: Cause) -> Option<String> {
     let mut users = users_of(agent, id, ties);
     let stopping = format!("{} to stop", users.first()?.task);
@@ -49,13 +49,15 @@ pub(super) fn stop_users(env: &mut Env, agent: &mut Agent, id: &VolumeId, ties: 
         return Some(work);
     }
     users.retain(|claim| claim.state < ClaimState::Stopping);
-    let (budgeted, others): (Vec<&Claim>, Vec<&Claim>) =
+    let (mut budgeted, others): (Vec<&Claim>, Vec<&Claim>) =
         users.into_iter().partition(|claim| rules::budget_for(env, claim).is_some());
+    let first = budgeted.iter().map(|claim| (&claim.task.app, &claim.task.service)).min();
+    budgeted.retain(|claim| Some((&claim.task.app, &claim.task.service)) == first);
     let awaited = budgeted.first().map_or(stopping, |claim| format!("the disruption budget of {}", claim.task));
     let claims: Vec<ClaimId> = if budgeted.is_empty() { others } else { budgeted }.iter().map(|one| one.id).collect();
     for claim in claims {
         match cause {
-            Cause::Drain => agent.handle_stop(env, env.cx.me(), claim, StopReason::Draining),
+            Cause::Drain => agent.disrupt_for_drain(env, claim),
             Cause::Switchover => agent.disrupt_for_volume(env, claim, "its volume is switching over to another copy"),
             Cause::Conversion => agent.disrupt_for_volume(env, claim, "its volume is being converted"),
         }

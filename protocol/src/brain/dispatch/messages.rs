@@ -29,6 +29,7 @@ impl Brain {
         match message {
             Message::Heartbeat { life, clock } => {
                 env.peers.record_heartbeat(&env.state, env.cx.now(), from, life, &clock);
+                env.repeat_suspicion(from);
                 if env.peers.members().has_missed_suspicion(env.cx.now(), &from) {
                     self.gossip.request_sync(from);
                 }

@@ -7,6 +7,8 @@
 //! - `changes`: the queued changes.
 //! - `peers`, `clocks`: which machines are alive, and how their clocks compare.
 //! - `round_trips`: how long to wait for each machine.
+//! - `tolerance`: how long harmful reactions wait for a silent machine.
+//! - `kept_rooms`: the room that a task keeps while it restarts.
 //! - `assignment`: which peer stewards each app.
 //! - `duties`: which peers may perform a duty.
 //! - `confinement`: which single runs and claims stay out of the ledger.
@@ -21,11 +23,13 @@ mod clocks;
 mod confinement;
 mod duties;
 mod event_log;
+mod kept_rooms;
 mod own_claims;
 mod peers;
 mod records;
 mod round_trips;
 mod shares;
+mod tolerance;
 mod versions;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -46,6 +50,7 @@ pub(super) use changes::{Change, Signal};
 pub(super) use clocks::CLOCKS_AGREE_MS;
 pub(super) use confinement::{PUBLISH_MS, is_plain_job};
 pub(crate) use duties::Duty;
+pub(super) use kept_rooms::may_keep_room;
 pub(super) use peers::Peers;
 
 /// What every component works with.
@@ -59,6 +64,8 @@ pub(crate) struct Env {
     pub(super) standing: Standing,
     pub(super) confinement: confinement::Confinement,
     pub(super) own_claims: own_claims::OwnClaims,
+    pub(super) kept_rooms: kept_rooms::KeptRooms,
+    pub(super) tolerance_ends: tolerance::ToleranceEnds,
     /// The only voter of the lock group, as the driver has reported it.
     pub(crate) sole_voter: Option<PeerId>,
     /// What the daemon has found in the secrets with certificates, by their stored names.
@@ -90,6 +97,8 @@ impl Env {
             standing: Standing::default(),
             confinement: Default::default(),
             own_claims: Default::default(),
+            kept_rooms: Default::default(),
+            tolerance_ends: Default::default(),
             sole_voter: None,
             inspections: BTreeMap::new(),
             accounts: None,

@@ -1,6 +1,6 @@
 //! What this peer knows about the other machines: which are alive, which are expected back, and their clocks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Env;
 use super::clocks::Clocks;
@@ -10,8 +10,9 @@ use crate::base::ids::PeerId;
 use crate::base::time::Now;
 use crate::brain::context::Context;
 use crate::brain::state::{Applied, State};
+use crate::ledger::record::{Kind, RecordKey};
 use crate::membership::{self, Action, Member, Membership, Probe};
-use crate::wire::Stamp;
+use crate::wire::{Message, Stamp};
 
 /// How long after its own start a peer waits for the other machines, in ms.
 const RETURN_MS: u64 = 60_000;
@@ -26,6 +27,8 @@ pub(in crate::brain) struct Peers {
     pub(super) clocks: Clocks,
     pub(super) round_trips: RoundTrips,
     awaited: Awaited,
+    /// The observer that has last suspected each machine.
+    accusers: BTreeMap<PeerId, PeerId>,
 }
 
 /// The machines that shut down together with this one and have not returned.
@@ -38,7 +41,13 @@ struct Awaited {
 
 impl Peers {
     pub(super) fn new(members: Membership) -> Self {
-        Self { members, clocks: Clocks::default(), round_trips: RoundTrips::default(), awaited: Awaited::default() }
+        Self {
+            members,
+            clocks: Clocks::default(),
+            round_trips: RoundTrips::default(),
+            awaited: Awaited::default(),
+            accusers: BTreeMap::new(),
+        }
     }
 
     pub fn members(&self) -> &Membership {
@@ -97,6 +106,9 @@ impl Peers {
                 self.round_trips.refresh(state.index(), &mut self.members);
             }
             Applied::Suspicion { observer, subject, life, unreachable_at } => {
+                if self.members.is_charge(subject, *life) {
+                    self.accusers.insert(*subject, *observer);
+                }
                 let age_ms = |at: u64| now.wall.saturating_add_signed(self.clocks.majority_ms(now)).abs_diff(at);
                 match unreachable_at.is_some_and(|at| age_ms(at) <= UNREACHABLE_MS) {
                     true => self.members.verdict_unreachable(now, observer, subject, *life),
@@ -104,6 +116,7 @@ impl Peers {
                 }
             }
             Applied::Departure { peer, .. } => {
+                self.accusers.remove(peer);
                 self.members.depart(now, peer);
                 self.members.spread_over_sites(state.index().spreads_over_sites());
             }
@@ -164,9 +177,24 @@ impl Env {
     pub(in crate::brain) fn liveness_changed(&mut self, peer: &PeerId) {
         self.accounts.iter_mut().for_each(Accounts::recount_machines);
         self.peers.stop_awaiting(&self.state, peer);
+        self.expect_end_of_tolerance(peer);
         self.peers.round_trips.refresh(self.state.index(), &mut self.peers.members);
         self.assignment.members_changed();
         self.dirty.notify_machines();
+    }
+
+    /// Sends a machine the suspicion of itself, if its heartbeat shows that it has not refuted that. Gossip would repair
+    /// a lost record only after the machine is down.
+    pub(in crate::brain) fn repeat_suspicion(&mut self, machine: PeerId) {
+        if !matches!(self.peers.members.state(&machine), membership::State::Suspect | membership::State::Down) {
+            return;
+        }
+        let key = RecordKey { kind: Kind::VERDICT, id: machine.hex().into() };
+        let accusers = [self.peers.accusers.get(&machine).copied(), Some(self.cx.me())];
+        let verdict = accusers.iter().flatten().find_map(|accuser| self.state.ledger().get(accuser, &key)).cloned();
+        if let Some(verdict) = verdict.filter(|_| self.peers.members.is_relief(&machine, u64::MAX)) {
+            self.cx.send(machine, Message::Told(vec![verdict]));
+        }
     }
 
     /// Whether the daemon is unsure that its identity is its own, as a clone is.

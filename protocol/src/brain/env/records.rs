@@ -115,6 +115,7 @@ impl Env {
         self.dirty.observe(&self.state, applied);
         self.peers.observe(&self.cx, &self.state, applied);
         self.accounts.iter_mut().for_each(|accounts| accounts.observe(&self.cx, &self.state, applied));
+        self.follow_vacancies(applied);
         if matches!(applied, Applied::Machine { .. }) {
             self.assignment.members_changed();
         }

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use super::filter::passed_over;
 use super::terms::apart_from;
 use crate::base::ids::{AppId, PeerId};
+use crate::base::injected_bug::OutageBug;
 use crate::base::order::OrderBy;
 use crate::brain::env::Env;
 use crate::brain::volumes::{self, Ties};
@@ -18,6 +19,7 @@ use crate::model::resources::DISK_BYTES;
 use crate::model::volume::Named;
 use crate::model::volume_move::MovePhase;
 use crate::model::{Claim, Resources, ServiceRef, ServiceSpec, Volume};
+use crate::placement::preemption::outranks;
 use crate::wire::market::DeclineReason;
 
 /// Why a machine cannot create a service's block volumes.
@@ -58,8 +60,8 @@ pub(in crate::brain) fn preferred_primary(env: &Env, app: &AppId, service: &str)
 
 /// The existing volumes that tasks tie together. They must have one primary, and should have the same machines.
 pub(crate) struct CopyGroup<'a> {
-    env: &'a Env,
-    ties: &'a Ties,
+    pub(super) env: &'a Env,
+    pub(super) ties: &'a Ties,
     /// The first is the one with the most copies. The others follow its machines and its primary.
     blocks: Vec<(&'a Volume, &'a BlockVolume)>,
     /// A plain volume and its machine.
@@ -124,7 +126,37 @@ impl<'a> CopyGroup<'a> {
                 return true;
             }
         }
-        index.machines.get(peer).is_none_or(|machine| machine.capacity.lacks(index.used(peer), &need).is_some())
+        let can_preempt = |claim: &&&Claim| {
+            let mut services = self.ties.services.iter();
+            !self.ties.services.is_empty()
+                && services.all(|(task, service)| outranks(&task.app.namespace, service.priority, claim))
+        };
+        let mut used = index.used(peer).clone();
+        others.iter().filter(can_preempt).for_each(|claim| used.sub(&claim.need));
+        index.machines.get(peer).is_none_or(|machine| machine.capacity.lacks(&used, &need).is_some())
+    }
+
+    /// Whether a service of the group is pending, and has no task with the volumes.
+    pub(crate) fn is_waiting(&self) -> bool {
+        let Some((_, block)) = self.blocks.first() else { return false };
+        self.ties.services.iter().filter(|(_, service)| !service.is_batch()).any(|(first, _)| {
+            let is_its = |claim: &Claim| {
+                (&claim.task.app, &claim.task.service) == (&first.app, &first.service)
+                    && self.ties.tasks.contains(&claim.task)
+            };
+            let reports = self.env.state.index().stewardships.get(&first.app);
+            let report = reports.and_then(|reports| reports.get(&self.env.steward_of(&first.app)?));
+            report.is_some_and(|report| report.pending.iter().any(|pending| pending.service == first.service))
+                && !self.claims_on(&block.primary()).any(is_its)
+        })
+    }
+
+    /// How long the tasks wait for a machine, in ms. `default_ms` applies to a service without `lost_after`.
+    pub(crate) fn lost_after_ms(&self, default_ms: u64) -> u64 {
+        let services = self.ties.services.iter().map(|(_, service)| service);
+        // A schedule has no task most of the time, and must not override the setting of its neighbours.
+        let waits = services.filter_map(|one| one.lost_after_ms.or((!one.is_batch()).then_some(default_ms)));
+        waits.max().unwrap_or(default_ms)
     }
 
     /// Whether a task of the group has a live claim on a machine.
@@ -132,7 +164,7 @@ impl<'a> CopyGroup<'a> {
         self.claims_on(peer).any(|claim| self.ties.tasks.contains(&claim.task))
     }
 
-    fn claims_on(&self, peer: &PeerId) -> impl Iterator<Item = &'a Claim> + use<'a> {
+    pub(super) fn claims_on(&self, peer: &PeerId) -> impl Iterator<Item = &'a Claim> + use<'a> {
         let claims: Vec<&Claim> = self.env.state.index().claims_of(peer).map(|claim| &**claim).collect();
         claims.into_iter().filter(|claim| !claim.state.has_ended())
     }
@@ -199,11 +231,13 @@ impl<'a> CopyGroup<'a> {
         }
         let is_ready = |peer: &PeerId| self.blocks.iter().all(|(_, block)| self.is_ready(block, peer));
         let candidates = first.copies().map(|(peer, _)| peer).filter(|peer| !self.ties.is_bound && is_ready(peer));
+        let needs_room = self.is_waiting() && self.env.cx.outage_bug != Some(OutageBug::StayCrowded);
         let best = candidates.min_by_key(|peer| {
             // A changed placement rule restarts no task.
             let is_unfit = !self.runs_on(peer) && self.cannot_run(peer).is_some();
             let is_leaving = draining == Some(peer) || self.env.state.is_draining(peer);
-            (is_unfit, is_leaving, !self.is_requested(peer), *peer != first.primary(), self.preference(peer))
+            let is_full = needs_room && self.is_crowded(peer);
+            (is_unfit, is_leaving, !self.is_requested(peer), is_full, *peer != first.primary(), self.preference(peer))
         });
         Some(best.unwrap_or(first.primary()))
     }

@@ -1,7 +1,7 @@
 //! Finds the reason why a machine cannot take a task, whatever its free capacity.
 
 use super::architecture::unmet_architecture;
-use super::copies::unfit_for_copies;
+use super::copies::{CopyGroup, unfit_for_copies};
 use super::policy::{forbidden_by_policy, unfit_for_namespace};
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::env::Env;
@@ -41,7 +41,7 @@ pub(crate) fn unfit(
     if let Executor::None(reason) = &machine.executor {
         return Some(FilterReason::Unfit(DeclineReason::NoExecutor(reason.clone())));
     }
-    if machine.draining {
+    if machine.draining && !ignores_drain(env, app, peer, service) {
         return Some(FilterReason::Unfit(DeclineReason::Draining));
     }
     if machine.restarting_until.is_some() {
@@ -70,6 +70,21 @@ pub(crate) fn unfit(
     }
     let most = service.placement.max_per_machine;
     (most > 0 && has >= most).then_some(FilterReason::Unfit(DeclineReason::Crowded(most)))
+}
+
+/// Whether a service's tasks may start on a machine although it drains. restic must run where its volume is, and so must
+/// a service whose mirror has not begun to switch over.
+pub(in crate::brain) fn ignores_drain(env: &Env, app: &AppId, peer: &PeerId, service: &ServiceSpec) -> bool {
+    let awaits_switch = |(name, _): (String, bool)| {
+        volumes::block_named(env, &name).is_some_and(|(_, block)| {
+            block.primary() == *peer
+                && block.copy(peer).is_some_and(|record| record.switches_to.is_none())
+                && CopyGroup::of(env, &volumes::ties_of(env, &name)).can_switch(block)
+        })
+    };
+    let is_lasting = service.mode == Mode::Replicated && !service.is_batch() && !service.runs_once() && !app.is_drawn();
+    let must_stay = || is_lasting && service.container.mounts.names(app).any(awaits_switch);
+    !env.state.is_switched_off(peer) && (service.container.options().backup.is_some() || must_stay())
 }
 
 /// Why a machine cannot run a service because of a shared network namespace. A guest needs an owner there. An owner

@@ -3,6 +3,7 @@
 //! - `filter`: why a machine cannot take a task.
 //! - `architecture`, `policy`: the parts of that filter for CPU architectures and for the policies of namespaces.
 //! - `copies`: the machines that can store, take over and serve a block volume.
+//! - `switches`: whether the tasks of a block volume can all leave their machine.
 //! - `disk`: the disk quota that keeps a task or its volumes from being placed.
 //! - `slots`: the slots that a service needs, and the machines that they are tied to.
 //! - `terms`: the contents of solicitations and awards.
@@ -27,6 +28,7 @@ mod restarts;
 mod slots;
 mod spare;
 pub(super) mod stop_order;
+mod switches;
 mod terms;
 
 pub(super) use budgets::{budget_for, fits_budget};
@@ -35,7 +37,7 @@ pub(crate) use copies::CopyGroup;
 pub(super) use copies::{preferred_primary, unfit_for_copies};
 pub(super) use disk::{VolumeSizes, has_volume_quota, overuse_hold, volume_growth, volume_hold, volume_sizes};
 pub(crate) use disk::{disk_excess, disk_hold, disk_used, has_sizes};
-pub(super) use filter::{home_app, running_on, unfit_for_shared_network};
+pub(super) use filter::{home_app, ignores_drain, running_on, unfit_for_shared_network};
 pub(crate) use filter::{passed_over, unfit};
 pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable, stranded_image};
 pub(super) use policy::{limits_of, unfit_for_namespace};
@@ -43,5 +45,6 @@ pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption}
 pub(crate) use restarts::{encode_claim, restarts};
 pub(super) use slots::{NO_SLOTS, machine_slots, may_host_replica, replica_home, task_of, volumes_of, wanted_slots};
 pub(super) use spare::spare_limit;
+pub(crate) use switches::SwitchDelay;
 pub(super) use terms::{HOST_IMAGE, award, digest_to_run, held_digest, revision_of_any, solicit_for};
 pub(crate) use terms::{apart_from, revision_of};

@@ -361,7 +361,8 @@ impl Steward {
     }
 
     fn decide(&mut self, env: &mut Env, journals: &mut Journals, id: u64, auction: Auction) {
-        let spares_others = auction.spares_others();
+        let spares_others =
+            auction.spares_others() || env.tolerates_slots(&auction.app, &auction.service, &auction.slots);
         let counts = |bid: &Bid| bid.cost.is_none() || !spares_others;
         let offered: u64 = auction.bids.values().filter(|bid| counts(bid)).map(|bid| u64::from(bid.count)).sum();
         if offered < auction.slots.len() as u64 && !auction.moves {
@@ -574,7 +575,8 @@ pub(super) fn spread_counts(
 /// How long after its machine is marked down a service's task counts as lost, in ms.
 pub(super) fn lost_after_ms(env: &Env, app: &AppId, service: &str, machine: &PeerId) -> u64 {
     let spec = env.state.documents().get(app).and_then(|doc| doc.spec.services.get(service));
-    spec.map_or(0, |spec| spec.lost_after_ms_if(env.peers.members().is_unreachable(machine)))
+    let is_quick = |spec: &ServiceSpec| spec.skips_lost_after() && env.peers.members().is_unreachable(machine);
+    spec.filter(|spec| !is_quick(spec)).map_or(0, |spec| env.lost_after_ms(spec, machine))
 }
 
 #[cfg(test)]

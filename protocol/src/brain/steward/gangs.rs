@@ -83,7 +83,7 @@ fn addresses(env: &Env, (app, name, service): (&AppId, &str, &ServiceSpec)) -> V
         let has_succeeded = entry.claim.state == ClaimState::Exited && entry.claim.exit_code == Some(0);
         entry.claim.revision == revision
             && (entry.claim.state < ClaimState::Stopping || has_succeeded && service.is_batch())
-            && env.peers.members().loss(env.cx.now(), &entry.owner, service.lost_after_ms()) != Loss::Lost
+            && env.loss(service, &entry.owner) != Loss::Lost
     };
     let of_slot = |slot: String| {
         let ClaimEntry { owner, claim, .. } =

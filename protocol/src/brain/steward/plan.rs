@@ -377,7 +377,7 @@ pub(crate) fn shown_slots(
         let runs = document.runs.get(name);
         let requested = RequestedRuns::new(now, service, runs, |slot| document.outcome(name, slot), claims);
         let due = cron::due_beside(now, service, schedule, cursor, (claims, &requested), |machine| {
-            env.peers.members().loss(env.cx.now(), machine, service.lost_after_ms()) == Loss::Lost
+            env.loss(service, machine) == Loss::Lost
         });
         // The steward's clock may be slightly behind, so a due run is shown as pending only after a margin.
         let soon_ms = schedule.starting_deadline_ms.map_or(CLOCKS_AGREE_MS, |most| CLOCKS_AGREE_MS.min(most / 2));
@@ -476,6 +476,10 @@ impl ClusterState for Surroundings<'_> {
         self.env.peers.members().loss(self.env.cx.now(), machine, lost_after_ms)
     }
 
+    fn patience_ms(&self, machine: &PeerId) -> u64 {
+        self.env.patience_ms(machine)
+    }
+
     fn unreachable(&self, machine: &PeerId) -> bool {
         self.env.peers.members().is_unreachable(machine)
     }
@@ -494,6 +498,10 @@ impl ClusterState for Surroundings<'_> {
 
     fn fenced(&self, machine: &PeerId, claim: &Claim) -> bool {
         volumes::is_fenced(self.env, machine, claim)
+    }
+
+    fn lets_finish(&self, machine: &PeerId, spec: &ServiceSpec) -> bool {
+        self.env.state.lets_finish(machine, spec)
     }
 
     fn draining(&self, machine: &PeerId) -> bool {

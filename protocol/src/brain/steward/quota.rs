@@ -94,6 +94,10 @@ impl Steward {
             if *hold != Hold::Limit {
                 continue;
             }
+            bound.take(&env.amounts_kept_from(app, name), 1);
+            if env.keeps_room(app, name) {
+                continue;
+            }
             let holds = Holds::of(env);
             bound.take(&holds.amounts_before(env, app, name), 1);
             // A service with a hold has its room already.

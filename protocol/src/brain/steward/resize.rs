@@ -14,7 +14,7 @@ use crate::ledger::index::{ClaimEntry, Slots};
 use crate::model::auto_resources::SIZED;
 use crate::model::format::{amount, dimension};
 use crate::model::resources::MEMORY_BYTES;
-use crate::model::{AppSpec, Resources, ServiceSpec};
+use crate::model::{AppSpec, ClaimState, Resources, ServiceSpec};
 use crate::steward::resize::{self, Cause, Facts};
 use crate::wire::StopReason;
 
@@ -122,7 +122,7 @@ fn killed_with(
     let reserved = service.reserved(MEMORY_BYTES);
     let counts = |entry: &ClaimEntry| {
         entry.claim.oom_killed
-            && entry.ended_ms >= since_ms
+            && (entry.ended_ms >= since_ms || entry.claim.state == ClaimState::Running)
             && entry.claim.need.get(MEMORY_BYTES) >= reserved
             && entry.claim.revision == rules::revision_of_any(env, app, name, service)
     };

@@ -178,7 +178,7 @@ pub(crate) fn reason_to_stay(env: &Env, service: &ServiceSpec, claim: &Claim) ->
 
 /// Whether every slot has exactly one task, and that task serves.
 fn all_serve(env: &Env, app: &AppId, name: &str, service: &ServiceSpec) -> bool {
-    let loss = |entry: &ClaimEntry| env.peers.members().loss(env.cx.now(), &entry.owner, service.lost_after_ms());
+    let loss = |entry: &ClaimEntry| env.loss(service, &entry.owner);
     rules::wanted_slots(env, app, name, service).iter().all(|slot| {
         let entries = slots(env, app, name).get(slot).into_iter().flatten();
         let mut live = entries.filter(|entry| !entry.claim.state.has_ended() && loss(entry) != Loss::Lost);
