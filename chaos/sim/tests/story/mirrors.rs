@@ -19,6 +19,8 @@ use super::disruption_budgets::{check_seeds, check_seeds_of_environment};
 
 pub const GIB: u64 = 1 << 30;
 pub const DATA: &str = "shop/data";
+/// The default time before a failover.
+const TOLERANCE_MS: u64 = 10_000;
 
 #[test]
 fn mirrors_recover_from_random_faults() {
@@ -116,10 +118,10 @@ fn commits_during(cluster: &mut TestCluster, ms: u64) -> u64 {
 }
 
 #[test]
-fn a_task_follows_its_volume_at_once_whatever_its_delays_and_whoever_stewards_it() {
+fn a_task_follows_its_volume_at_once_whoever_stewards_it() {
     let mut was_steward = false;
     for seed in 1..=8 {
-        let (lost_after_ms, on_heal) = (Some(600_000), OnHeal::KeepOriginal);
+        let (lost_after_ms, on_heal) = (Some(0), OnHeal::KeepOriginal);
         let db = ServiceSpec { lost_after_ms, on_heal, image: SLOW_IMAGE.into(), ..db(&[("data", 2)]) };
         let mut cluster = mirrored(cluster(seed, 3), db);
         cluster.run(SLOW_PULL_MS);
@@ -202,7 +204,7 @@ fn an_isolated_primary_loses_its_task_when_it_returns() {
     let mut cluster = mirrored(cluster(3, 3), ServiceSpec { on_heal: OnHeal::KeepOriginal, ..db(&[("data", 2)]) });
     let (old, new) = (holder(&cluster, DATA), secondary(&cluster, DATA));
     cluster.cut_off(old);
-    runs_on(&mut cluster, new, 8_000);
+    runs_on(&mut cluster, new, TOLERANCE_MS + 4_000);
     assert_eq!(cluster.running("shop"), 2);
     cluster.world.network.mend_all();
     synced(&mut cluster, DATA, 2);
@@ -237,7 +239,7 @@ fn the_copy_with_room_takes_over_and_the_next_one_if_it_cannot() {
         }
         cluster.at = second;
         cluster.world.crash(old, true);
-        runs_on(&mut cluster, second, 12_000);
+        runs_on(&mut cluster, second, TOLERANCE_MS + 8_000);
     }
 }
 
@@ -269,7 +271,7 @@ fn the_volumes_of_a_task_fail_over_together_unless_one_is_plain() {
     let (old, new) = (holder(&together, DATA), secondary(&together, DATA));
     assert!(in_sync(&together, "shop/log").contains(&new));
     together.world.crash(old, true);
-    runs_on(&mut together, new, 7_000);
+    runs_on(&mut together, new, TOLERANCE_MS + 4_000);
 
     let mut pinned = mirrored(cluster(6, 3), db(&[("data", 2), ("log", 0)]));
     let (id, old, new) = (id_of(&pinned, DATA), holder(&pinned, DATA), secondary(&pinned, DATA));
