@@ -9,11 +9,9 @@ use rialto_protocol::base::ids::{ChangeId, ClaimId};
 use rialto_protocol::base::injected_bug::GangBug;
 use rialto_protocol::event::Input;
 use rialto_protocol::model::{Restart, ServiceSpec, TaskSpec};
-use rialto_protocol::view::explain::Subject;
 
 use crate::executor::{self, ContainerStep};
 use crate::injected_bug::InjectedBug;
-use crate::invariants::settles::look;
 use crate::invariants::{GANG_ROUNDS, Violation};
 use crate::phase::{Phase, run_alone};
 use crate::rng::SimRng;
@@ -84,7 +82,7 @@ impl World {
         // A gang may look whole before its steward has learnt of a failure or of the other side of a partition.
         phase.allow(20_000);
         if !phase.wait(WHOLE_MS, |phase| phase.flaw().is_none()) {
-            if let Some(flaw) = phase.flaw().filter(|_| !phase.is_crowded_out()) {
+            if let Some(flaw) = phase.flaw() {
                 phase.fail(&flaw);
             }
             return true;
@@ -154,14 +152,6 @@ impl Phase<'_, Crew> {
             absent.remove(&(SIZE - 1).to_string());
         }
         absent.into_keys().next().map(|rank| format!("runs without rank {rank}"))
-    }
-
-    /// Whether pending services have taken all of the cluster's CPU while the gang restarted.
-    fn is_crowded_out(&self) -> bool {
-        let Some(view) = self.machines.first().and_then(|at| look(self.world, *at)) else { return false };
-        let services = view.explain(&Subject::of(APP)).into_iter().flat_map(|explanation| explanation.services);
-        let full = services.flat_map(|service| service.machines).filter(|reason| reason.code == "full");
-        self.members().is_empty() && full.map(|reason| reason.count as usize).sum::<usize>() == self.machines.len()
     }
 
     fn fail(&mut self, text: &str) {
