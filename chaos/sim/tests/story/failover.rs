@@ -115,9 +115,12 @@ fn machines_that_mark_each_other_down_in_a_short_outage_reunite() {
 
 #[test]
 fn lost_messages_move_no_task() {
-    for seed in 1..=3 {
-        let mut cluster = web(seed, 3);
-        cluster.world.network.weather.loss = 0.03;
+    for (seed, machines, loss) in [(1, 3, 0.1), (2, 3, 0.1), (3, 3, 0.1), (1, 12, 0.1), (2, 12, 0.1), (3, 12, 0.2)] {
+        let mut cluster = TestCluster::new(seed, machines);
+        cluster.deploy("shop", vec![("web", service(2 * machines as u32, 100))]);
+        cluster.wait("all replicas run", 20_000, |cluster| cluster.running("shop") == 2 * machines);
+        cluster.run(5_000);
+        cluster.world.network.weather.loss = loss;
         assert_nothing_moves(&mut cluster, 120_000);
     }
 }
