@@ -7,7 +7,12 @@ use std::path::Path;
 
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
+use nix::sched::{CpuSet, sched_getaffinity};
 use nix::sys::socket::SockaddrStorage;
+use nix::unistd::Pid;
+use rialto_node_base::sys::cgroup::Hierarchies;
+use rialto_node_base::sys::delegation::parent_cgroup;
+use rialto_node_base::sys::memory::MemoryMeter;
 use rialto_protocol::model::Resources;
 use rialto_protocol::model::floating::is_floating_label;
 use rialto_protocol::model::resources::DISK_BYTES;
@@ -28,16 +33,27 @@ const ADDRESSES_MAX: usize = 8;
 
 /// Returns the capacity that this machine offers: the configured values, or else the detected ones.
 pub fn capacity(config: &Config) -> Resources {
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    let memory = || {
-        let total = memory_bytes();
-        total - (total / 10).min(RESERVE_BYTES_MAX)
-    };
     let mut capacity = config.resources.clone();
-    capacity
-        .add(&Resources::of(config.cpu_millis.unwrap_or(cores * 1_000), config.memory_bytes.unwrap_or_else(memory)));
+    let cpu_millis = config.cpu_millis.unwrap_or_else(cpu_millis_for_tasks);
+    capacity.add(&Resources::of(cpu_millis, config.memory_bytes.unwrap_or_else(memory_for_tasks)));
     capacity.set(DISK_BYTES, config.disk_bytes.unwrap_or_else(|| disk_bytes(&config.data)));
     capacity
+}
+
+/// The machine's cores, within the quota of the tasks' cgroup. A quota on the daemon's own unit does not limit tasks.
+fn cpu_millis_for_tasks() -> u64 {
+    let allowed = sched_getaffinity(Pid::from_raw(0));
+    let cores = allowed.map_or(1, |set| (0..CpuSet::count()).filter(|cpu| set.is_set(*cpu) == Ok(true)).count());
+    let limit = Hierarchies::find().ok().and_then(|hierarchies| hierarchies.cpu_limit_above(&parent_cgroup()));
+    limit.unwrap_or(u64::MAX).min(cores as u64 * 1_000)
+}
+
+/// The machine's memory less a reserve for the host, within the limit of the tasks' cgroup.
+fn memory_for_tasks() -> u64 {
+    let total = memory_bytes();
+    let meter = Hierarchies::find().ok().and_then(|hierarchies| MemoryMeter::of(&hierarchies));
+    let limit = meter.and_then(|meter| meter.limit_above(&parent_cgroup()));
+    limit.unwrap_or(u64::MAX).min(total - (total / 10).min(RESERVE_BYTES_MAX))
 }
 
 /// Returns the disk capacity for tasks on the data directory's file system. It ignores current free space, which

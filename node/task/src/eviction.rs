@@ -31,10 +31,10 @@ pub fn is_marked(dir: &TaskDir) -> bool {
     dir.path().join(MARK).exists()
 }
 
-/// Returns whether the kernel has killed a process of the task for memory. Marks a spare task whose own limit was not
+/// Returns whether the kernel has just killed a process of the task for memory. Marks a spare task whose own limit was not
 /// the cause. Call it before the task's cgroup is removed.
 pub fn note_oom_kill(dir: &TaskDir, plan: &Plan, hierarchies: &Hierarchies) -> bool {
-    let was_killed = hierarchies.oom_kills(&plan.cgroup) > 0;
+    let was_killed = super::reservation::has_recent_kill(dir, hierarchies.oom_kills(&plan.cgroup));
     if was_killed && plan.is_spare() && has_lost_process(hierarchies, &plan.cgroup) {
         mark(dir);
     }

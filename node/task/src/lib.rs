@@ -42,6 +42,7 @@ pub mod log_file;
 pub mod mounts;
 pub mod passwd;
 pub mod presence;
+pub mod reservation;
 pub mod snapshots;
 pub mod start_gate;
 pub mod transfer;

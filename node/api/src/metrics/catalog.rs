@@ -66,7 +66,7 @@ catalog! {
         TASK_CPU_LIMIT: GAUGE "rialto_task_cpu_limit_cores" [namespace, app, service, task]
             "The task's CPU limit, if it has one";
         TASK_MEMORY: GAUGE "rialto_task_memory_bytes" [namespace, app, service, task]
-            "Memory that the task uses, without the inactive page cache";
+            "Memory that the task uses, without the cache that the kernel can reclaim";
         TASK_MEMORY_RESERVED: GAUGE "rialto_task_memory_reserved_bytes" [namespace, app, service, task]
             "Memory that the task has reserved";
         TASK_MEMORY_LIMIT: GAUGE "rialto_task_memory_limit_bytes" [namespace, app, service, task]
@@ -196,6 +196,8 @@ catalog! {
         MACHINE_SPARE_FREE: GAUGE "rialto_machine_spare_free" [machine, resource]
             "The machine's estimate of the CPU and memory that further spare tasks can get";
         MACHINE_EVICTIONS: COUNTER "rialto_machine_evictions" [machine] "Spare tasks that the machine has evicted";
+        MACHINE_OOM_KILLS: COUNTER "rialto_machine_oom_kills" [machine]
+            "Processes of the machine's tasks that the kernel has killed for memory";
         MACHINE_DRAINING: GAUGE "rialto_machine_draining" [machine] "1 while the machine is being drained";
         MACHINE_FLOATING_ADDRESS: GAUGE "rialto_machine_floating_address" [machine, address]
             "1 while the machine holds the floating address; the sum over all machines should be 1";

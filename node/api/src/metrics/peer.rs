@@ -79,6 +79,7 @@ async fn collect_machine(scrape: &mut Scrape, api: &Api, own: &OwnMachine) {
         scrape.add(&metric::MACHINE_SPARE_FREE, &[name, resource], own.spare_free.get(resource) as f64);
     }
     scrape.add(&metric::MACHINE_EVICTIONS, &[name], own.evictions as f64);
+    scrape.add(&metric::MACHINE_OOM_KILLS, &[name], own.oom_kills as f64);
     scrape.add_flag(&metric::MACHINE_DRAINING, &[name], own.machine.draining);
     let is_full = disk::fault(api).await.is_some();
     scrape.add_flag(&metric::MACHINE_DISK_FULL, &[name], is_full);

@@ -147,6 +147,18 @@ impl Hierarchies {
         own.ancestors().take_while(|path| path != at).all(|path| fs::remove_dir(path).is_ok());
     }
 
+    /// Returns the lowest CPU quota of `cgroup` and its ancestors, in thousandths of a core.
+    pub fn cpu_limit_above(&self, cgroup: &str) -> Option<u64> {
+        let top = self.of("cpu")?;
+        let quota = |cgroup: &Path| {
+            let read = |name: &str| fs::read_to_string(top.join(cgroup).join(name)).ok();
+            let text = read("cpu.max").or_else(|| Some(read("cpu.cfs_quota_us")? + &read("cpu.cfs_period_us")?))?;
+            let mut numbers = text.split_ascii_whitespace().map(str::parse::<u64>);
+            numbers.next()?.ok()?.saturating_mul(1_000).checked_div(numbers.next()?.ok()?)
+        };
+        Path::new(cgroup.trim_matches('/')).ancestors().filter_map(quota).min()
+    }
+
     /// Returns the number of OOM kills in `cgroup`.
     pub fn oom_kills(&self, cgroup: &str) -> u64 {
         let Some(memory) = self.of("memory") else { return 0 };

@@ -12,6 +12,8 @@
 
 use std::fs;
 use std::io::{self, Write};
+use std::process::Command;
+use std::sync::OnceLock;
 
 use super::cgroup::Hierarchies;
 
@@ -27,6 +29,8 @@ const WEIGHT_FACTOR: u64 = 8;
 pub fn parent_cgroup() -> String {
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let unit = Hierarchies::find().ok().and_then(|hierarchies| companion(&own, &hierarchies));
+    static ASKED: OnceLock<Option<String>> = OnceLock::new();
+    let unit = unit.or_else(|| ASKED.get_or_init(|| companion_in_other_slice(&own)).clone());
     unit.map_or_else(|| PEERS.to_owned(), |unit| format!("{unit}/{PEERS}"))
 }
 
@@ -38,6 +42,16 @@ fn companion(own: &str, hierarchies: &Hierarchies) -> Option<String> {
         let is_systemds = matches!(controllers, "" | "name=systemd");
         (is_systemds && hierarchies.paths(&unit).any(|path| path.is_dir())).then_some(unit)
     })
+}
+
+/// Asks systemd for the cgroup of the companion unit, if this process is a service.
+fn companion_in_other_slice(own: &str) -> Option<String> {
+    let name = own.lines().find_map(|line| line.rsplit_once('/')?.1.strip_suffix(".service"))?;
+    let mut command = Command::new("systemctl");
+    command.args(["show", "--value", "--property=ControlGroup", "--", &format!("{name}{SUFFIX}")]);
+    let shown = String::from_utf8(command.output().ok()?.stdout).ok()?;
+    let cgroup = shown.trim().trim_start_matches('/');
+    cgroup.ends_with(SUFFIX).then(|| cgroup.to_owned())
 }
 
 /// Moves the calling shim into the companion unit, if the task's `cgroup` is below one.
@@ -73,7 +87,7 @@ pub fn outweigh_spare_tasks(hierarchies: &Hierarchies, cgroup: &str) {
 }
 
 /// Returns the cgroup of the companion unit above a task's `cgroup`.
-fn unit_of(cgroup: &str) -> Option<String> {
+pub(super) fn unit_of(cgroup: &str) -> Option<String> {
     let (name, _) = cgroup.trim_start_matches('/').split_once(&format!("{SUFFIX}/{PEERS}"))?;
     Some(format!("{name}{SUFFIX}"))
 }

@@ -50,6 +50,26 @@ impl MemoryMeter {
         self.held_at(&self.dir(cgroup))
     }
 
+    /// The bytes that the tasks in `cgroup` need: what they hold, what was swapped out, and their programs. Other cache
+    /// does not count, because it grows with every file that they read.
+    pub fn need(&self, cgroup: &str) -> u64 {
+        /// A database may map all its files, so only this much counts as its program.
+        const PROGRAM_BYTES_MAX: u64 = 64 << 20;
+        let dir = self.dir(cgroup);
+        let stat = fs::read_to_string(dir.join("memory.stat")).unwrap_or_default();
+        let mapped = sum(&stat, &[if self.is_v2 { "file_mapped" } else { "total_mapped_file" }]);
+        let shared = sum(&stat, &[if self.is_v2 { "shmem" } else { "total_shmem" }]);
+        let swapped = number(&dir.join("memory.swap.current")).unwrap_or_else(|| sum(&stat, &["total_swap"]));
+        let program = mapped.saturating_sub(shared).min(PROGRAM_BYTES_MAX);
+        self.held_at(&dir).saturating_add(swapped).saturating_add(program)
+    }
+
+    /// The lowest limit of `cgroup` and its ancestors, in bytes.
+    pub fn limit_above(&self, cgroup: &str) -> Option<u64> {
+        let dir = self.dir(cgroup);
+        dir.ancestors().filter(|dir| dir.starts_with(&self.root)).filter_map(|dir| self.limit_at(dir)).min()
+    }
+
     /// The headroom of the tasks below `parents` under the tightest of three limits: the host's memory, the `capacity`
     /// that the machine offers, and the limits of `parents` and their ancestors.
     pub fn headroom(&self, parents: &[String], capacity: u64) -> Option<Headroom> {

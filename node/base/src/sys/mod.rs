@@ -23,6 +23,7 @@ pub mod load;
 pub mod memory;
 pub mod probe;
 pub mod process;
+pub mod protection;
 pub mod remove_tree;
 pub mod spare;
 pub mod sparse;

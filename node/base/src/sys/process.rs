@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 pub use rialto_node_process::pidfd::Pidfd;
 use serde::{Deserialize, Serialize};
 
-/// The `oom_score_adj` of task processes. Under memory pressure they are killed before the host's own services.
+/// The `oom_score_adj` of a task without a known reservation. Tasks are killed before the host's own services.
 pub const OOM_SCORE: &str = "200";
 
 /// Identifies one process within one boot of this machine.

@@ -41,6 +41,7 @@ mod open_requests;
 mod parent_cgroups;
 mod port_readiness;
 mod prepare;
+mod reservations;
 mod resize;
 pub(super) mod sessions;
 mod shim_client;
@@ -59,7 +60,6 @@ use std::time::Duration;
 use rialto_data::base::ids::ClaimId;
 use rialto_data::model::{Resources, TaskSpec};
 use rialto_node_images::{Fetch, Images};
-use rialto_node_task::dir::Limits;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -129,7 +129,7 @@ impl Executor {
     #[doc(hidden)]
     pub fn resize_task(&self, claim: ClaimId, cpu_millis: u64, limits: &Resources) {
         if let Kind::Container(supervisor) = &self.0 {
-            supervisor.resize(claim, Limits::of(cpu_millis, limits));
+            supervisor.resize(claim, cpu_millis, limits);
         }
     }
 

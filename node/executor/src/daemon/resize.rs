@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rialto_data::base::ids::ClaimId;
+use rialto_data::model::Resources;
 use rialto_node_task::dir::Limits;
+use rialto_node_task::reservation::Reservation;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -34,9 +36,13 @@ impl Resizes {
 
 impl Supervisor {
     /// Gives a task these limits as soon as it runs. A later call replaces them.
-    pub fn resize(self: &Arc<Self>, claim: ClaimId, limits: Limits) {
+    pub fn resize(self: &Arc<Self>, claim: ClaimId, cpu_millis: u64, limits: &Resources) {
         let Some(phase) = self.table.watch(claim) else { return };
-        if self.resizes.wanted().insert(claim, limits).is_none() {
+        if let Some(reserved) = Reservation::of(limits) {
+            let dir = self.dir(claim);
+            self.runtime.spawn_blocking(move || reserved.write(&dir));
+        }
+        if self.resizes.wanted().insert(claim, Limits::of(cpu_millis, limits)).is_none() {
             self.job(self.clone().pursue(claim, phase));
         }
     }

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use rialto_data::base::ids::ClaimId;
 use rialto_node_base::sys::cgroup::Hierarchies;
+use rialto_node_base::sys::memory::MemoryMeter;
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_task::dir::TaskDir;
 
@@ -24,7 +25,7 @@ pub struct Usage {
     pub ran_ms: u64,
     /// CPU time since the task started, in microseconds.
     pub cpu_us: u64,
-    /// Memory in use, excluding the inactive page cache.
+    /// Memory in use, excluding the cache that the kernel can reclaim.
     pub memory_bytes: u64,
     pub pids: u64,
     /// Bytes read from disk since the task started.
@@ -114,12 +115,7 @@ impl Counts<'_> {
     }
 
     fn memory(&self) -> u64 {
-        let (used, statistics, dropped) = match self.hierarchies.is_unified() {
-            true => ("memory.current", "memory.stat", "inactive_file"),
-            false => ("memory.usage_in_bytes", "memory.stat", "total_inactive_file"),
-        };
-        let droppable = self.text("memory", statistics).and_then(|text| named(&text, dropped)).unwrap_or(0);
-        self.number("memory", used).unwrap_or(0).saturating_sub(droppable)
+        MemoryMeter::of(self.hierarchies).map_or(0, |meter| meter.need(self.cgroup))
     }
 
     fn disk(&self) -> (u64, u64) {

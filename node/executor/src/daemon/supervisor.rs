@@ -24,7 +24,7 @@ use rialto_node_base::sys::spare;
 use rialto_node_images::{Fetch, Images, Lease};
 use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::control::{Request, Response, State, TEARDOWN_DELAY};
-use rialto_node_task::dir::{Exit, Lease as TaskLease, Limits, TaskDir, VERSION};
+use rialto_node_task::dir::{Exit, Lease as TaskLease, TaskDir, VERSION};
 use rialto_node_task::volumes::VolumeStore;
 use rialto_node_task::{devices, mounts, userns};
 use tokio::runtime::Handle;
@@ -205,7 +205,7 @@ impl Supervisor {
                 Ok(stop_requests) => self.job(self.clone().begin(claim, spec, stop_requests)),
                 Err(last) => {
                     // The previous daemon may have ended before it had resized the task.
-                    self.resize(claim, Limits::of(spec.reserved_cpu_millis, &spec.limits));
+                    self.resize(claim, spec.reserved_cpu_millis, &spec.limits);
                     self.repeat(claim, last);
                 }
             },

@@ -17,8 +17,7 @@ use nix::sys::prctl::{set_child_subreaper, set_dumpable, set_no_new_privs, set_p
 use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocmask};
 use nix::unistd::{Pid, execvpe};
 use rialto_node_base::sys::cgroup::Hierarchies;
-use rialto_node_base::sys::process::OOM_SCORE;
-use rialto_node_base::sys::spare;
+use rialto_node_base::sys::{protection, spare};
 use rialto_node_task::passwd::User;
 
 use super::{Entered, reaper};
@@ -82,8 +81,9 @@ fn write_all(to: &OwnedFd, bytes: &[u8]) -> io::Result<()> {
 }
 
 fn join(entered: &Entered, spec: &oci::Spec) -> io::Result<()> {
-    // Use the OOM score of tasks instead of inheriting the daemon's, which is killed last.
-    let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
+    // Use the task's OOM score instead of inheriting the daemon's, which is killed last.
+    let score = protection::score_of(entered.init).unwrap_or_else(|| protection::score(None));
+    protection::set_score(std::process::id() as i32, score);
     if entered.plan.is_spare() {
         spare::demote_process(std::process::id() as i32)?;
     }

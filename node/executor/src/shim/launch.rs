@@ -10,12 +10,14 @@ use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::unistd::{Pid, pipe2};
 use rialto_data::model::host_namespace::HostNamespace;
 use rialto_node_base::sys::cgroup::Hierarchies;
-use rialto_node_base::sys::process::{OOM_SCORE, Pidfd, Process, wall_ms};
+use rialto_node_base::sys::process::{Pidfd, Process, wall_ms};
+use rialto_node_base::sys::protection;
 use rialto_node_base::sys::{delegation, spare};
 use rialto_node_task::dir::{Plan, ShimInfo, TaskDir};
 use rialto_node_task::log_file::Stream;
 use rialto_node_task::mounts::{self, PreparedMounts};
 use rialto_node_task::passwd::User;
+use rialto_node_task::reservation::Reservation;
 use rialto_node_task::start_gate::Gate;
 use rialto_node_task::userns::{self, Users};
 
@@ -128,8 +130,11 @@ impl Launcher<'_> {
         let describe = |error: io::Error| error.to_string();
         let pid = created.pid().ok_or("the new container has no process")?;
         let pidfd = Pidfd::of(pid).map_err(describe)?;
-        // Raising the score needs no privilege.
-        let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), OOM_SCORE);
+        let reserved = Reservation::read(self.dir);
+        protection::set_score(pid, protection::score(reserved.map(|reserved| reserved.permille)));
+        if let Some(reserved) = reserved {
+            protection::protect(self.hierarchies, &plan.cgroup, reserved.bytes);
+        }
         if plan.is_spare() {
             spare::demote_process(pid).map_err(|error| format!("cannot lower the spare task's priority: {error}"))?;
         }

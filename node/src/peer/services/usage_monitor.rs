@@ -40,7 +40,11 @@ async fn run(cx: &Context, sessions: &Sessions) -> Result<(), Failure> {
         let mut due = None;
         if let Some(interval) = interval {
             if has_fallen || sampled_at.is_none_or(|at| at + interval <= now) {
-                let sample = machine.sample(sessions.usage().await, sessions.memory_available().await, now);
+                let mut sample = machine.sample(sessions.usage().await, sessions.memory_available().await, now);
+                let kills = sessions.review_memory().await;
+                for task in &mut sample.tasks {
+                    task.oom_kills = kills.get(&task.claim).copied().unwrap_or(0);
+                }
                 cx.send(Input::Sample(Box::new(sample))).await?;
                 sampled_at = Some(now);
             }

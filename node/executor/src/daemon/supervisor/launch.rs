@@ -15,6 +15,7 @@ use rialto_node_network::namespace::Namespace;
 use rialto_node_task::caches::Caches;
 use rialto_node_task::dir::{Image, Lease as TaskLease, Limits, Plan, VERSION};
 use rialto_node_task::fork_request::ForkRequest;
+use rialto_node_task::reservation::Reservation;
 use rialto_node_task::start_gate::Opener;
 use rialto_node_task::{devices, mounts, userns};
 use tokio::time::Instant;
@@ -113,6 +114,7 @@ impl Supervisor {
         self.add_workload(claim, spec, &mut plan)?;
         docker_socket::add_to_plan(&dir, spec, &mut plan);
         dir.write_plan(&plan)?;
+        Reservation::of(&spec.limits).into_iter().for_each(|reserved| reserved.write(&dir));
         if plan.leased {
             let none = || io::Error::other("the task needs a lease and has none");
             let until_ms = self.config.deadlines.of(claim).borrow().ok_or_else(none)?;
