@@ -145,6 +145,22 @@ one is down, that one is removed. With --force, a shared name is rejected.")]
     /// Start the replacements that are held back after a mass failure.
     #[command(after_help = "Example:\n  rialto machine unfreeze")]
     Unfreeze,
+    /// Show or set how long the cluster waits for a silent machine before it harms its tasks.
+    #[command(after_help = "\
+Examples:
+  rialto machine tolerance
+  rialto machine tolerance 30s --floating-address 5s
+
+A mirror fails over, connections are reset and tasks are killed only after this time. The
+`lost_after` of a service overrides it. Stateless tasks are replaced sooner.")]
+    Tolerance {
+        /// The new tolerance, up to an hour. The default is 10s.
+        #[arg(value_parser = human::duration)]
+        time: Option<Duration>,
+        /// The time after which a floating address moves, from 2s to an hour. The default is 2s.
+        #[arg(long, value_name = "TIME", value_parser = human::duration)]
+        floating_address: Option<Duration>,
+    },
 }
 
 /// The arguments of `rialto machine add`.

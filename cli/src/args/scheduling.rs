@@ -124,7 +124,9 @@ Examples:
 
 A task moves only if the gain exceeds the cost of a restart. The GAIN column shows the net gain, in
 thousandths of a machine or of a GPU. The replacement starts before the old task stops; if it does
-not fit, the task stays. Batch tasks are never moved.")]
+not fit, the task stays. Batch tasks are never moved.
+
+The command also spreads the primaries of mirrors. Their tasks pause for the switchover.")]
 pub struct Rebalance {
     /// Show the moves without making them.
     #[arg(long)]

@@ -4,6 +4,7 @@ mod add;
 mod drain;
 mod package;
 mod remote;
+mod tolerance;
 
 use std::collections::BTreeMap;
 
@@ -44,6 +45,9 @@ const HEADER: [&str; 15] = [
 pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(), Failure> {
     match machine {
         Machine::Add(add) => add::add(client, out, &add).await,
+        Machine::Tolerance { time, floating_address } => {
+            tolerance::tolerance(client, out, time, floating_address).await
+        }
         Machine::Ls => {
             let machines = client.machines().await?.data.machines;
             let pools = super::pool::of_machines(client, &machines).await;

@@ -95,7 +95,20 @@ fn list(rows: &[PoolRow]) -> String {
         ]
     };
     let header = ["NAME", "STATE", "MACHINES", "STARTING", "DELETING", "MIN", "MAX", "SHAPE", "PROBLEM"];
-    table::table(&header, &["STARTING", "DELETING", "PROBLEM"], &rows.iter().map(cells).collect::<Vec<_>>())
+    let pools =
+        table::table(&header, &["STARTING", "DELETING", "PROBLEM"], &rows.iter().map(cells).collect::<Vec<_>>());
+    pools + &machines(rows.iter().flat_map(|row| &row.machines))
+}
+
+/// The table of machines that follows other output. It is empty without machines.
+fn machines<'a>(rows: impl Iterator<Item = &'a PoolMachineRow>) -> String {
+    let cells =
+        |one: &PoolMachineRow| vec![one.name.clone(), one.state.clone(), one.kept_because.clone().unwrap_or_default()];
+    let cells: Vec<Vec<String>> = rows.map(cells).collect();
+    match cells.is_empty() {
+        true => String::new(),
+        false => format!("\n{}", table::table(&["MACHINE", "STATE", "KEPT BECAUSE"], &["KEPT BECAUSE"], &cells)),
+    }
 }
 
 fn details(row: &PoolRow) -> String {
@@ -118,11 +131,7 @@ fn details(row: &PoolRow) -> String {
     ];
     pairs.retain(|(_, value)| !value.is_empty());
     pairs.extend(row.problems.iter().map(|problem| ("problem", problem.clone())));
-    let cells =
-        |one: &PoolMachineRow| vec![one.name.clone(), one.state.clone(), one.kept_because.clone().unwrap_or_default()];
-    let cells: Vec<Vec<String>> = row.machines.iter().map(cells).collect();
-    let machines = format!("\n{}", table::table(&["MACHINE", "STATE", "KEPT BECAUSE"], &["KEPT BECAUSE"], &cells));
-    format!("{}{}", table::pairs(&pairs), if cells.is_empty() { "" } else { &machines })
+    table::pairs(&pairs) + &machines(row.machines.iter())
 }
 
 /// A pool's line in `rialto status`.

@@ -143,8 +143,10 @@ pub fn state(row: &TaskRow) -> String {
         state += ", machine lost";
     }
     match row.exit_code {
-        Some(_) if row.oom_killed => state + " (out of memory)",
+        Some(137) if row.oom_killed => state + " (out of memory)",
+        Some(code) if row.oom_killed => format!("{state} ({}, out of memory)", human::exit(code)),
         Some(code) => format!("{state} ({})", human::exit(code)),
+        None if row.oom_killed => state + " (lost a process: out of memory)",
         None => match &row.health {
             Some(health) => format!("{state} ({health})"),
             None => state,

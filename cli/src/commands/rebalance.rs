@@ -15,6 +15,9 @@ pub async fn rebalance(client: &Client, out: Output, rebalance: Rebalance) -> Re
         (_, false) => report("dry run: no task was moved"),
         (_, true) => report("moving tasks one at a time, each once its replacement runs; follow with `rialto ps`"),
     }
+    if proposal.moves.iter().any(|row| row.task.starts_with("volume ")) {
+        report("the tasks of a volume pause while it switches over");
+    }
     out.data(&proposal, || shown(&proposal))
 }
 

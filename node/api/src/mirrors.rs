@@ -6,7 +6,7 @@ use rialto_protocol::api::{PromoteBody, VolumeDetails};
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::namespace::unqualify;
-use rialto_protocol::view::Eligible;
+use rialto_protocol::view::{Eligible, PrimaryMove};
 
 use super::Shared;
 use super::http::error::Problem;
@@ -38,6 +38,25 @@ pub async fn promote(
     }
     api.handle.submit(ClientRequest::PromoteCopy { scope: api.caller.scope.clone(), name, accept_data_loss }).await?;
     details(&api, volume.id).await
+}
+
+/// Asks for a switchover that a rebalancing has planned.
+pub(crate) async fn switch_over(
+    api: &Shared,
+    PrimaryMove { name, id, to, row, .. }: PrimaryMove,
+) -> Result<(), Problem> {
+    if to == api.me {
+        let scope = api.caller.scope.clone();
+        api.handle.submit(ClientRequest::PromoteCopy { scope, name, accept_data_loss: false }).await?;
+        return Ok(());
+    }
+    let mut body = PromoteBody::default();
+    body.machine = Some(to.hex());
+    let response = send_json(api, to, &row.to, format!("/v1/volumes/{}/promote", id.hex()), &body).await?;
+    match response.status().is_success() {
+        true => Ok(()),
+        false => Err(unreachable(&row.to, format!("it refused to take over volume {name}; run the command again"))),
+    }
 }
 
 /// Asks all copies to verify their checksums. The primary's machine takes the request.

@@ -136,6 +136,18 @@ impl Load {
         self.acknowledged.each_ref().map(|path| fs::read_to_string(path).unwrap().matches('\n').count() as u64)
     }
 
+    /// Asserts that all clients commit again on the connections that they have.
+    pub fn continues(&mut self) {
+        let before = self.commits();
+        let has_more = || {
+            let is_connected = self.clients.iter_mut().all(|client| client.try_wait().unwrap().is_none());
+            assert!(is_connected, "a client has lost its connection");
+            let now = self.commits();
+            (now[0] > before[0] + 5 && now[1] > before[1] + 5).then_some(()).ok_or(format!("{now:?} after {before:?}"))
+        };
+        until("further commits", PATIENCE, has_more).unwrap();
+    }
+
     /// Ends the clients. Returns the number of commits that PostgreSQL and SQLite have acknowledged.
     pub fn stop(mut self) -> [u64; 2] {
         for client in &mut self.clients {

@@ -3,6 +3,7 @@
 mod blocks;
 mod databases;
 mod faults;
+mod outages;
 mod power;
 mod pressure;
 

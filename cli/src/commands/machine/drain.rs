@@ -38,6 +38,7 @@ pub async fn drain(
     } else {
         // A task that moves quickly is in no later report. The drain itself reports a wrong name.
         if let Ok(Some(forecast)) = describe(client, machine).await {
+            forecast.pauses.iter().for_each(|pause| report(one_line(pause)));
             warn(&forecast.warnings, &mut warned);
         }
         client.drain(machine, true).await?;

@@ -6,7 +6,7 @@
 //! `hardware` confirms a machine's new hardware, and `invitations` manages join tokens.
 //! `tls` serves the root certificate, and `labels` changes a machine's labels. `probe` tests the task network.
 //! `addresses` manages the floating addresses, and `paths` describes the paths to other machines.
-//! `workers` reports on the background work.
+//! `workers` reports on the background work, and `tolerance` sets how long the cluster waits for a silent machine.
 
 pub mod addresses;
 pub mod backup;
@@ -23,4 +23,5 @@ pub mod probe;
 pub mod rebalance;
 pub mod scheduled_backups;
 pub mod tls;
+pub mod tolerance;
 pub mod workers;

@@ -153,6 +153,9 @@ fn machine_routes() -> Section {
     let routes = vec![
         get("/v1/machines", ANY_USER, cluster::machines::list).about("List the machines."),
         post("/v1/machines/unfreeze", CLUSTER, cluster::machines::unfreeze).about("End a replacement hold."),
+        get("/v1/tolerance", ANY_USER, cluster::tolerance::get).about("Get the tolerance for short outages."),
+        put("/v1/tolerance", CLUSTER, cluster::tolerance::set)
+            .about("Set the tolerance for short outages. An omitted field gets its default."),
         delete("/v1/machines/{machine}", CLUSTER, cluster::machines::remove).about(
             "Remove a machine. See [Removing a machine](clusters/operations.md#removing-a-machine) and \
              [Responding to a stolen key](clusters/security.md#responding-to-a-stolen-key).",

@@ -387,11 +387,11 @@ impl Locks {
                     _ if is_up => PeerStatus::Alive(for_ms),
                     _ => PeerStatus::Down(for_ms),
                 };
-                // The oldest peers vote. A pool's machine is short-lived, so it counts as newer than all others.
-                let since_ms = wall.saturating_sub(row.age_seconds * 1000) + wall * u64::from(pooled.contains(&peer));
+                let since_ms = wall.saturating_sub(row.age_seconds * 1000);
                 let site = row.labels.get(Machine::SITE_LABEL).map_or(Machine::DEFAULT_SITE, String::as_str);
                 let rack = row.labels.get("rack").cloned();
-                candidates.push(Candidate { node, standing, since_ms, rack }.in_site(site));
+                let candidate = Candidate { node, standing, since_ms, rack }.in_site(site);
+                candidates.push(if pooled.contains(&peer) { candidate.disposable() } else { candidate });
             }
             since.retain(|node, _| candidates.iter().any(|candidate| candidate.node == *node));
             self.group.candidates(candidates).await;

@@ -201,6 +201,8 @@ const EXPECTED: &str = "
     GET    /v1/tokens                         admin
     POST   /v1/tokens                         admin
     DELETE /v1/tokens/{token}                 admin
+    GET    /v1/tolerance                      user
+    PUT    /v1/tolerance                      cluster
     GET    /v1/upgrade                        cluster  peer
     POST   /v1/upgrade                        cluster
     DELETE /v1/upgrade                        cluster
