@@ -101,6 +101,7 @@ VERIFY = [
     ignored("examples-stores", examples("cassandra kafka kubernetes zookeeper")),
     ignored("examples-spark", examples("shared_cluster spark spark_plugin")),
     ignored("examples-batch", examples("hadoop python storm torchrun")),
+    Part("examples-pool-ec2", '"$target"/python/ec2/bin/python -B -m pytest examples/pool-ec2', needs=("setup",)),
     ignored(
         "stories",
         f"{stories('confined fair_share foresee history schedules standing_forecast start_rate')} - {SWEEPS} - {YEAR}",
