@@ -21,8 +21,8 @@ pub const GRACE_MS: u64 = 60_000;
 pub const VOTERS_MAX: usize = 5;
 /// Precedes the site and the rack in [`Candidate::rack`]. No label contains it.
 const SEPARATOR: char = '\0';
-/// The bit of [`Candidate::since_ms`] that marks a disposable peer. It also makes that peer newer than all others.
-const DISPOSABLE: u64 = 1 << 63;
+/// Ends the [`Candidate::rack`] of a disposable peer. A site and a rack together have only two separators.
+const DISPOSABLE: &str = "\0\0\0";
 
 /// A peer that could vote, as gossip describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,26 +54,27 @@ impl Candidate {
         Self { rack: Some(format!("{SEPARATOR}{site}{rack}")), ..self }
     }
 
-    /// Marks a peer whose machine may be deleted at any time, such as that of a pool.
+    /// Marks a peer whose machine may be deleted at any time, such as that of a pool. Call [`Self::in_site`] first.
     #[must_use]
     pub fn disposable(self) -> Self {
-        Self { since_ms: self.since_ms | DISPOSABLE, ..self }
-    }
-
-    /// Makes the peer the oldest of its kind.
-    pub(crate) fn make_oldest(&mut self) {
-        self.since_ms &= DISPOSABLE;
+        Self { rack: Some(self.rack.unwrap_or_default() + DISPOSABLE), ..self }
     }
 
     fn is_disposable(&self) -> bool {
-        self.since_ms & DISPOSABLE != 0
+        self.rack.as_ref().is_some_and(|rack| rack.ends_with(DISPOSABLE))
+    }
+
+    /// Orders peers from the oldest to the newest. A disposable peer counts as newer than all others.
+    fn seniority(&self) -> (bool, u64, u64) {
+        (self.is_disposable(), self.since_ms, self.node)
     }
 
     /// The site and the rack.
     fn place(&self) -> (&str, Option<&str>) {
-        match self.rack.as_deref().and_then(|place| place.strip_prefix(SEPARATOR)) {
+        let place = self.rack.as_deref().map(|place| place.strip_suffix(DISPOSABLE).unwrap_or(place));
+        match place.and_then(|place| place.strip_prefix(SEPARATOR)) {
             Some(place) => place.split_once(SEPARATOR).map_or((place, None), |(site, rack)| (site, Some(rack))),
-            None => ("", self.rack.as_deref()),
+            None => ("", place),
         }
     }
 
@@ -103,7 +104,7 @@ fn without_disposable(voters: &BTreeSet<u64>, candidates: &[Candidate]) -> Vec<C
     let is_stale =
         |one: &Candidate| matches!(one.standing, PeerStatus::Down(for_ms) if for_ms >= GRACE_MS || !votes(one));
     let disposable = members().filter(|one| one.is_disposable() && !is_stale(one));
-    let third = disposable.min_by_key(|one| (!votes(one), one.is_draining(), one.since_ms, one.node));
+    let third = disposable.min_by_key(|one| (!votes(one), one.is_draining(), one.seniority()));
     let third = third.filter(|_| permanent().count() == 2).map(|one| one.node);
     let is_barred = |one: &Candidate| {
         one.is_disposable() && permanent().next().is_some() && Some(one.node) != third && (can_take_over || !votes(one))
@@ -195,7 +196,7 @@ fn exchange(voters: &BTreeSet<u64>, candidates: &[Candidate]) -> Option<(u64, u6
     };
     let next = next(voters, candidates, SETTLED_MS_MIN)?;
     let joining = candidates.iter().find(|one| one.node == next && !one.is_draining())?;
-    let leaving = voting.iter().max_by_key(|one| (standing(one), one.since_ms, one.node))?;
+    let leaving = voting.iter().max_by_key(|one| (standing(one), one.seniority()))?;
     let ((most, Reverse(from)), (fewest, Reverse(to))) = (standing(leaving), standing(joining));
     let moves_majority = most == fewest + 1 && 2 * most > voters.len() && to > from;
     (most > fewest + 1 || moves_majority).then_some((leaving.node, joining.node))
@@ -223,11 +224,11 @@ fn next(voters: &BTreeSet<u64>, candidates: &[Candidate], alive_ms: u64) -> Opti
         (in_site().count(), Reverse(sizes.get(site).copied()), on_rack)
     };
     let free = candidates.iter().filter(|one| !voters.contains(&one.node) && one.is_alive_for(alive_ms));
-    free.min_by_key(|one| (one.is_draining(), crowding(one), one.since_ms, one.node)).map(|one| one.node)
+    free.min_by_key(|one| (one.is_draining(), crowding(one), one.seniority())).map(|one| one.node)
 }
 
-fn rank(candidate: Option<&&Candidate>) -> (u64, u64) {
-    candidate.map_or((u64::MAX, 0), |one| (one.since_ms, one.node))
+fn rank(candidate: Option<&&Candidate>) -> (bool, u64, u64) {
+    candidate.map_or((true, u64::MAX, 0), |one| one.seniority())
 }
 
 // Names of release 0a461c7.

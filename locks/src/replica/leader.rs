@@ -133,7 +133,7 @@ impl Replica {
         // The leader ranks itself oldest. Gossip differs slightly between peers, and two peers that each ranked
         // themselves newest would pass leadership back and forth.
         let me = self.candidates.iter_mut().filter(|one| one.node == self.config.node);
-        me.for_each(voters::Candidate::make_oldest);
+        me.for_each(|one| one.since_ms = 0);
         let group = self.consensus.group();
         let desired = voters::desired(&group.voters, &self.candidates);
         let learners = voters::learners(&desired, &group.learners, &self.candidates);
