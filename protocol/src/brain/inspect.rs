@@ -146,10 +146,6 @@ impl ClusterState for Brain {
         self.steward.surroundings(&self.env).loss(machine, lost_after_ms)
     }
 
-    fn patience_ms(&self, machine: &PeerId) -> u64 {
-        self.env.patience_ms(machine)
-    }
-
     fn awaited(&self, machine: &PeerId) -> Option<u64> {
         self.steward.surroundings(&self.env).awaited(machine)
     }

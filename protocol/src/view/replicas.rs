@@ -88,7 +88,7 @@ impl View<'_> {
         self.waits_for_own_volume(app, name, spec, slot).or_else(|| self.disk_wait(app, name, spec, slot)).or_else(
             || {
                 let claims = spec.ordered.then(|| self.brain.index().slots(app, name).unwrap_or(&NO_SLOTS))?;
-                ordered::wait_of(spec, slot, claims, self.brain)
+                ordered::wait_of(spec, slot, claims, &self.brain.steward.surroundings(&self.brain.env))
             },
         )
     }

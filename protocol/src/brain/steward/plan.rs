@@ -64,7 +64,7 @@ impl Steward {
     }
 
     /// The cluster as the planner of a service sees it.
-    pub(in crate::brain) fn surroundings<'a>(&'a self, env: &'a Env) -> impl ClusterState {
+    pub(crate) fn surroundings<'a>(&'a self, env: &'a Env) -> impl ClusterState {
         Surroundings { env, steward: self }
     }
 
