@@ -155,7 +155,7 @@ fn a_pool_grows_for_pending_tasks_and_another_controller_shrinks_it_without_void
 
 #[test]
 fn a_pool_reports_its_providers_errors_and_its_removal_leaves_a_quorum() {
-    let Some((lab, cloud)) = cluster_with_cloud(1) else { return };
+    let Some((lab, cloud)) = cluster_with_cloud(2) else { return };
     let (machine, size) = (lab.machine(0), ["--min", "2", "--max", "2"]);
     assert!(create_pool(machine, &cloud, &size).stderr.contains("secret cloud-key"));
     set_key(machine, app_file(&lab, "wrong", "wrong"));
@@ -170,8 +170,10 @@ fn a_pool_reports_its_providers_errors_and_its_removal_leaves_a_quorum() {
         |pool: Option<&PoolRow>| pool.is_some_and(|pool| pool.machines.len() == 2 && pool.problems.is_empty());
     wait_for_pool("two machines", machine, &cloud, is_grown);
     assert_eq!(machine.machines().unwrap().iter().filter(|row| row.labels.contains_key("from")).count(), 2);
-    // The pool's machines are now the majority of the lock group.
+    // One machine of the pool is the third voter, so the permanent machines keep the majority.
     wait_for_voters(machine, 3);
+    let voters = machine.api::<Envelope<Locks>>("/v1/locks").unwrap().data.voters;
+    assert_eq!(voters.iter().filter(|name| name.starts_with("workers-")).count(), 1, "{voters:?}");
 
     machine.done(&["pool", "rm", "workers"]).unwrap();
     wait_for_pool("the end of the pool", machine, &cloud, |pool| pool.is_none());
