@@ -91,7 +91,8 @@ fn a_drill_runs_an_isolated_copy_and_removes_it() {
     let address = cluster.lab.machine(0).address();
     let live = cluster.exec("shop.web", "getent hosts db | cut -d ' ' -f 1");
     let script = format!(
-        "for at in db:8000 {}:8000 {address}:8080; do timeout 2 busybox wget -qO- http://$at/order || echo none; done",
+        "for at in db:8000 {}:8000 {address}:8080; do \
+         timeout 2 busybox wget -qO- http://$at/order 2>/dev/null || echo none; done",
         live.trim()
     );
     assert_eq!(cluster.exec("shop.web", &script), "live\nlive\nlive\n");
