@@ -29,14 +29,18 @@ const EXPECTED: &str = "
     GET    /v1/apps/{app}                     viewer
     PUT    /v1/apps/{app}                     deployer
     DELETE /v1/apps/{app}                     deployer
+    GET    /v1/apps/{app}/backups             deployer
+    POST   /v1/apps/{app}/backups             deployer
     POST   /v1/apps/{app}/check               deployer
     POST   /v1/apps/{app}/deploy              deployer
     GET    /v1/apps/{app}/definition          deployer
+    POST   /v1/apps/{app}/drill               deployer
     GET    /v1/apps/{app}/events              viewer
     GET    /v1/apps/{app}/history             viewer
     GET    /v1/apps/{app}/history/{revision}  viewer
     POST   /v1/apps/{app}/images              deployer
     POST   /v1/apps/{app}/restart             deployer
+    POST   /v1/apps/{app}/restore             deployer
     POST   /v1/apps/{app}/rollback            deployer
     GET    /v1/apps/{app}/rollout             viewer
     POST   /v1/apps/{app}/rollout             deployer
@@ -212,6 +216,7 @@ const EXPECTED: &str = "
     GET    /v1/usage/history                  user
     POST   /v1/usage/measure                  cluster  peer
     GET    /v1/version                        user
+    POST   /v1/volume-backups                 deployer peer
     GET    /v1/volume-moves                   viewer
     GET    /v1/volume-moves/{id}              viewer   peer
     DELETE /v1/volume-moves/{id}              deployer peer
