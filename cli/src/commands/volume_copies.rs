@@ -20,6 +20,9 @@ pub async fn promote(client: &Client, out: Output, arguments: PromoteVolume) -> 
     let PromoteVolume { name, machine, accept_data_loss, yes } = arguments;
     if let Some(volume) = already_promoted(client, &name, machine.as_deref(), accept_data_loss).await? {
         report(format!("the copy on {} is already the primary of volume {}", volume.row.machine, volume.row.name));
+        if machine.is_none() {
+            report("to switch to another copy, name its machine with --machine");
+        }
         return out.data(&volume, String::new);
     }
     if accept_data_loss && prompt::is_interactive() && !yes {
@@ -44,7 +47,7 @@ pub async fn promote(client: &Client, out: Output, arguments: PromoteVolume) -> 
     }
 }
 
-/// Returns the volume if the promotion has nothing to do. A repeated forced promotion must not switch to another copy.
+/// Returns the volume if the promotion has nothing to do. A repeated promotion must not switch to another copy.
 async fn already_promoted(
     client: &Client,
     name: &str,
@@ -55,7 +58,8 @@ async fn already_promoted(
     volumes.retain(|volume| volume.row.name == name || volume.row.id == name);
     volumes.retain(|volume| volume.mirror.as_ref().is_some_and(|mirror| mirror.state != MIRROR_BLOCKED));
     let Some(volume) = volumes.pop() else { return Ok(None) };
-    let Some(machine) = machine else { return Ok(is_forced.then_some(volume)) };
+    let is_repeated = is_forced || volume.mirror.as_ref().is_some_and(|mirror| mirror.is_newly_promoted);
+    let Some(machine) = machine else { return Ok(is_repeated.then_some(volume)) };
     let machines = client.machines().await?.data.machines;
     let primary = machines.iter().find(|row| row.name == volume.row.machine);
     let is_named = machines.iter().any(|row| row.name == machine);

@@ -11,6 +11,7 @@ use crate::api::{
 use crate::base::ids::{PeerId, VolumeId};
 use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
+use crate::brain::copies::is_newly_promoted;
 use crate::brain::volumes;
 use crate::ledger::index::copies::BlockVolume;
 use crate::membership::State;
@@ -44,6 +45,7 @@ impl View<'_> {
             size: layout.size,
             used: block.copy(&primary).map_or(0, |record| record.report.used),
             copies,
+            is_newly_promoted: is_newly_promoted(&self.brain.env, block),
             ..MirrorStatus::default()
         });
         let (state, problem) = self.mirror_state(id, stored, block, &status);

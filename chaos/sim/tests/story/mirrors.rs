@@ -445,6 +445,25 @@ fn a_promotion_and_a_drain_switch_over_and_keep_the_copies() {
 }
 
 #[test]
+fn a_repeated_promotion_without_a_machine_does_not_switch_back() {
+    let mut cluster = mirrored(cluster(11, 3), db(&[("data", 2)]));
+    let (first, second) = (holder(&cluster, DATA), secondary(&cluster, DATA));
+    let all_choose = |cluster: &TestCluster, machine: usize| {
+        (0..3).all(|at| cluster.view(at).plan_promotion(DATA, None, false) == Ok(cluster.world.machines[machine].id))
+    };
+    let is_marked =
+        |cluster: &TestCluster| cluster.view(first).volume_list().volumes.remove(0).mirror.unwrap().is_newly_promoted;
+    assert!(all_choose(&cluster, second) && !is_marked(&cluster));
+    assert_eq!(promote(&mut cluster, second, false), None);
+    runs_on(&mut cluster, second, 5_000);
+    synced(&mut cluster, DATA, 2);
+    cluster.run(5_000);
+    assert!(all_choose(&cluster, second) && is_marked(&cluster));
+    cluster.run(600_000);
+    assert!(all_choose(&cluster, first) && !is_marked(&cluster));
+}
+
+#[test]
 fn a_drain_of_mirrored_replicas_keeps_their_budget() {
     let mut cluster = cluster(12, 3);
     let mut replicas = ServiceSpec { replicas: 6, ..db(&[("data-{{.Task.Slot}}", 2)]) };

@@ -39,6 +39,10 @@ pub struct MirrorStatus {
     /// For each copy whose newer writes a forced promotion has discarded, a message that says how to get them back.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub superseded: Vec<String>,
+    /// Whether a user has promoted the primary in the last ten minutes. A promotion that names no machine then does
+    /// nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_newly_promoted: bool,
 }
 
 /// One copy of a block volume.

@@ -27,6 +27,9 @@ pub struct CopyRecord {
     /// A user's request to make this copy the primary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub promotion: Option<Promotion>,
+    /// On the primary, when a user's promotion has made it that, in ms since the Unix epoch.
+    #[serde(skip_serializing_if = "is_default")]
+    pub promoted_at: u64,
     /// While a forced promotion is under way, what it adds to [`Layout::superseded`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub supersedes: BTreeMap<PeerId, u32>,

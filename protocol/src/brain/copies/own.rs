@@ -164,7 +164,12 @@ impl OwnCopy {
         record: &mut CopyRecord,
     ) -> Intent {
         let (me, block) = (env.cx.me(), subject.block);
-        record.promotion = record.promotion.filter(|promotion| promotion.epoch == block.epoch());
+        let has_ended = record.promotion.take_if(|promotion| promotion.epoch != block.epoch()).is_some();
+        if block.primary() != me {
+            record.promoted_at = 0;
+        } else if has_ended {
+            record.promoted_at = env.cx.now().wall;
+        }
         self.requested_ms = record.promotion.map(|_| self.requested_ms.unwrap_or(env.cx.now().ms));
         if self.requested_ms.is_some_and(|since_ms| review.is_due(env, since_ms + PROMOTION_MS)) {
             let why = record.report.blocked.as_ref().map(|why| format!(": {why}")).unwrap_or_default();

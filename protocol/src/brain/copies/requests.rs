@@ -15,6 +15,9 @@ use crate::model::resources::DISK_BYTES;
 use crate::model::{AppSpec, Volume};
 use crate::steward::array;
 
+/// How long after a promotion another one that names no machine counts as its repetition, in ms.
+const REPETITION_MS: u64 = 600_000;
+
 fn find<'a>(env: &'a Env, stored: &str) -> Result<(&'a Volume, &'a BlockVolume), RequestError> {
     let name = unqualify(stored).1;
     volumes::holder(env, stored).ok_or_else(|| RequestError::NotFound(format!("volume {name}")))?;
@@ -30,8 +33,15 @@ fn works(env: &Env, block: &BlockVolume) -> bool {
         && report.is_some_and(|report| report.is_mounted && report.fault.is_none() && report.blocked.is_none())
 }
 
+/// Whether a user's promotion has recently made the working primary that.
+pub(crate) fn is_newly_promoted(env: &Env, block: &BlockVolume) -> bool {
+    let is_recent = |at: u64| at > 0 && env.cx.now().wall.abs_diff(at) < REPETITION_MS;
+    let record = block.copy(&block.primary()).filter(|_| works(env, block));
+    record.is_some_and(|record| record.promotion.is_some() || is_recent(record.promoted_at))
+}
+
 /// Checks the promotion of a copy of the volume with this stored name, and returns the copy's machine. Without
-/// `machine`, that is a blocked primary, or else the machine that would take over.
+/// `machine`, that is a blocked or newly promoted primary, or else the machine that would take over.
 pub(crate) fn plan_promotion(
     env: &Env,
     stored: &str,
@@ -42,7 +52,8 @@ pub(crate) fn plan_promotion(
     let (group, primary, is_working) = (CopyGroup::of(env, &ties), block.primary(), works(env, block));
     let is_up = |peer: &PeerId| env.peers.members().state(peer) <= State::Suspect;
     let blocked = Some(primary).filter(|_| !is_working && is_up(&primary) && block.is_usable(&primary));
-    let Some(peer) = machine.or(blocked).or_else(|| group.successors(block).first().copied()) else {
+    let repeated = is_newly_promoted(env, block).then_some(primary);
+    let Some(peer) = machine.or(blocked).or(repeated).or_else(|| group.successors(block).first().copied()) else {
         return Err(RequestError::Denied(format!("volume {name} has no other usable copy on a machine that is up")));
     };
     let there = env.state.machine_name(&peer);
