@@ -100,7 +100,7 @@ impl SystemTask {
         let deploy =
             Request::Deploy { change: new_change(), author: kind.author().into(), app: self.app.clone(), spec };
         request(&self.scoped, kind, deploy).await?;
-        let decided = wait(&self.scoped, &self.app, |all| all.iter().any(|one| is_running(one) || has_ended(&one.row)));
+        let decided = wait(&self.scoped, &self.app, |all| is_decided(all.iter().map(stage)));
         let claims = timeout(limit, decided).await.ok().transpose()?;
         if let Some(running) = claims.iter().flatten().find(|claim| is_running(claim)) {
             self.claim = running.claim;
@@ -179,6 +179,33 @@ fn is_running(claim: &ClaimAt) -> bool {
     claim.row.state == "running"
 }
 
+/// How far a claim has come with its start.
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    Starting,
+    Running,
+    Stopping,
+    Ended,
+}
+
+fn stage(claim: &ClaimAt) -> Stage {
+    match claim.row.state.as_str() {
+        _ if has_ended(&claim.row) => Stage::Ended,
+        "running" => Stage::Running,
+        "stopping" => Stage::Stopping,
+        _ => Stage::Starting,
+    }
+}
+
+/// Whether one claim runs and has no rival, or all have ended.
+///
+/// While a peer rejoins, two stewards can each award the task, and one of the claims is then stopped. A rival that comes
+/// later is the younger one, and loses.
+fn is_decided(stages: impl Iterator<Item = Stage> + Clone) -> bool {
+    let going = stages.clone().filter(|stage| matches!(stage, Stage::Starting | Stage::Running));
+    going.eq([Stage::Running]) || stages.clone().count() > 0 && stages.clone().all(|stage| stage == Stage::Ended)
+}
+
 async fn wait(scoped: &Scoped, app: &str, is_done: fn(&[ClaimAt]) -> bool) -> Result<Vec<ClaimAt>, Problem> {
     scoped.host()?.wait_for_claims(scoped.namespace(), app, is_done).await
 }
@@ -223,6 +250,17 @@ pub fn new_name(kind: SystemKind) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_start_waits_until_one_of_two_claims_has_won() {
+        use Stage::{Ended, Running, Starting, Stopping};
+        for stages in [&[Running][..], &[Ended], &[Stopping, Running], &[Ended, Running]] {
+            assert!(is_decided(stages.iter().copied()));
+        }
+        for stages in [&[][..], &[Running, Running], &[Starting, Running], &[Ended, Starting], &[Stopping]] {
+            assert!(!is_decided(stages.iter().copied()));
+        }
+    }
 
     #[test]
     fn each_namespace_and_kind_has_slots_of_its_own() {

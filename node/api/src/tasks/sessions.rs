@@ -224,8 +224,11 @@ pub async fn running(api: &Shared, name: &str) -> Result<ClaimAt, Problem> {
     match live[..] {
         [] => {
             let row = &newest.row;
-            let state = if has_ended(row) { "has ended" } else { "has not started yet" };
-            let message = format!("{} {state} (state: {})", row.task, row.state);
+            let message = match (row.state.as_str(), &row.reason) {
+                ("stopping", Some(reason)) => format!("{} is stopping: {reason}", row.task),
+                (state, _) if has_ended(row) => format!("{} has ended (state: {state})", row.task),
+                (state, _) => format!("{} has not started yet (state: {state})", row.task),
+            };
             Err(Problem::new(ErrorCode::Conflict, message).at("task"))
         }
         [claim, ..] if live.iter().all(|other| other.row.task == claim.row.task) => {
