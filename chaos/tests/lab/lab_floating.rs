@@ -140,7 +140,18 @@ fn a_floating_address_outlives_its_machine() {
     let third = holder(&lab, &[0, 1, 2]);
     settled(&lab, third, third, 2);
 
+    // With a long tolerance the address stays, although the cluster has marked its holder as down.
+    let witness = others(third)[0];
+    lab.machine(witness).done(&["machine", "tolerance", "--floating-address", "1h"]).unwrap();
+    for at in others(third) {
+        wait_for_output("the tolerance", lab.machine(at), &["machine", "tolerance"], |all| all.stdout.contains("3600"));
+    }
     lab.die(third).unwrap();
+    for at in others(third) {
+        wait_for_output("the loss", lab.machine(at), &["machine", "ls"], |all| all.stdout.contains(" down "));
+        assert_eq!(shell(lab.machine(at), &format!("ip addr show to {address}")), "");
+    }
+    lab.machine(witness).done(&["machine", "tolerance", "--floating-address", "2s"]).unwrap();
     let fourth = holder(&lab, &others(third));
     let fifth = 3 - third - fourth;
     connect(&lab, 18_001);
