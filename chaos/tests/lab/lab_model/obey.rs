@@ -49,12 +49,15 @@ impl Sequence {
                     self.remarks.insert(format!("skipped {}", hints[index]));
                     continue;
                 };
-                for is_repetition in [false, true].into_iter().take(1 + usize::from(self.repeats)) {
+                // A command that was refused has changed nothing, so the next attempt counts as the first.
+                let mut is_repetition = false;
+                for _ in 0..=usize::from(self.repeats) {
                     let outcome = self.obey(at, &hint, is_repetition).and_then(|has_succeeded| match has_succeeded {
-                        true => settle(self),
-                        false => Ok(()),
+                        true => settle(self).map(|()| true),
+                        false => Ok(false),
                     });
-                    outcome.with_context(|| format!("after the hint {hint} (repeated: {is_repetition})"))?;
+                    is_repetition |=
+                        outcome.with_context(|| format!("after the hint {hint} (repeated: {is_repetition})"))?;
                 }
             }
         }
