@@ -3,6 +3,7 @@
 //! The daemon and the proxy may be of different versions. Every field therefore has a default, unknown fields are
 //! ignored, and no field is an enum.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use base64::Engine;
@@ -68,6 +69,35 @@ pub struct Route {
     /// Whether a request waits while `backends` is empty, because the service sleeps or expects a task. Otherwise it gets
     /// 503 at once.
     pub hold: bool,
+    /// Whether a cookie keeps each client at one task while that task is a backend.
+    pub sticky: bool,
+    /// Headers of the request to the task. A value replaces the client's, and `None` removes the header.
+    pub request_headers: BTreeMap<String, Option<String>>,
+    /// The same for every response of the route.
+    pub response_headers: BTreeMap<String, Option<String>>,
+    /// Whether the proxy compresses text for clients that accept it.
+    pub compress: bool,
+    /// Whether the backends speak TLS. Their certificates are not checked, because the address identifies the task.
+    pub backend_tls: bool,
+    /// The service that decides on each request.
+    pub forward_auth: Option<ForwardAuth>,
+    /// The backends' port that gets the host's TLS connections unopened. Plain HTTP, with its ACME challenges, goes to
+    /// the port in `backends`.
+    pub passthrough_port: Option<u16>,
+}
+
+/// A service that gets the headers of each request first. A status from 200 to 299 admits the request, and any other
+/// response goes to the client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ForwardAuth {
+    /// The ready tasks. Without any, every request gets 503.
+    pub backends: Vec<Backend>,
+    /// The path and query of the question.
+    pub path: String,
+    /// The headers that an admitted request takes from the answer. The client's own are always removed.
+    pub headers: Vec<String>,
 }
 
 /// A redirect.
