@@ -1,5 +1,6 @@
 //! A route's backends: their health as the proxy observes it, and the choice among them.
 
+use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
@@ -18,6 +19,8 @@ pub(super) struct Backend {
     pub task: Arc<Task>,
     pub revision: Arc<RevisionStats>,
     pub weight: u64,
+    /// The value of the cookie of a sticky route.
+    pub ticket: Option<u64>,
     /// The silence after which the task's machine counts as dead.
     pub timeout: Duration,
 }
@@ -33,6 +36,8 @@ impl Backend {
 pub(super) struct Task {
     pub id: u64,
     pub address: std::net::SocketAddr,
+    /// Present if the task speaks TLS. A server may refuse other hosts than the one in the handshake.
+    pub tls_host: Option<String>,
     pub is_removed: AtomicBool,
     has_accepted: AtomicBool,
     /// Whether `failure` is set. The check for a healthy task therefore takes no lock.
@@ -57,13 +62,15 @@ struct Failure {
     /// The time at which one request may try the task again.
     trial: Instant,
     interval: Duration,
+    /// The error of the last connection.
+    error: Option<io::Error>,
 }
 
 impl Task {
-    pub fn new(address: std::net::SocketAddr) -> Self {
+    pub fn new(address: std::net::SocketAddr, tls_host: Option<String>) -> Self {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let (is_removed, has_accepted, is_failing, failure) = Default::default();
-        Self { id: NEXT_ID.fetch_add(1, Relaxed), address, is_removed, has_accepted, is_failing, failure }
+        Self { id: NEXT_ID.fetch_add(1, Relaxed), address, tls_host, is_removed, has_accepted, is_failing, failure }
     }
 
     pub fn fault(&self) -> Option<Fault> {
@@ -76,8 +83,21 @@ impl Task {
         let now = Instant::now();
         let mut failure = lock(&self.failure);
         let (fault, since) = failure.as_ref().map_or((fault, now), |old| (old.fault.max(fault), old.since));
-        *failure = Some(Failure { fault, since, trial: now + interval, interval });
+        let error = failure.take().and_then(|old| old.error);
+        *failure = Some(Failure { fault, since, trial: now + interval, interval, error });
         self.is_failing.store(true, Relaxed);
+    }
+
+    pub fn refused(&self, error: io::Error) {
+        self.failed(Fault::Refused);
+        if let Some(failure) = lock(&self.failure).as_mut() {
+            failure.error = Some(error);
+        }
+    }
+
+    /// Describes why the last connection has failed.
+    pub fn error(&self) -> Option<String> {
+        Some(format!("cannot connect to {}: {}", self.address, lock(&self.failure).as_ref()?.error.as_ref()?))
     }
 
     pub fn answered(&self) {
@@ -92,7 +112,11 @@ impl Task {
     /// Whether requests still wait for the task. One that has never accepted a connection gets the time `starting`.
     pub fn is_awaited(&self, starting: Duration, running: Duration) -> bool {
         let limit = if self.has_accepted.load(Relaxed) { running } else { starting };
-        lock(&self.failure).as_ref().is_none_or(|failure| failure.since.elapsed() < limit)
+        // A task that fails the TLS handshake listens already.
+        let is_listening = |error: &io::Error| error.kind() == io::ErrorKind::InvalidData;
+        let may_listen_soon =
+            |failure: &Failure| failure.since.elapsed() < limit && !failure.error.as_ref().is_some_and(is_listening);
+        lock(&self.failure).as_ref().is_none_or(may_listen_soon)
     }
 
     fn is_due(&self) -> bool {
@@ -135,6 +159,18 @@ impl Backends {
     pub fn push(&mut self, backend: Backend) {
         self.ends.push(self.ends.last().unwrap_or(&0) + backend.weight);
         self.all.push(Arc::new(backend));
+    }
+
+    /// The backend that a client's cookie names, unless it has failed. A slow one keeps its clients.
+    pub fn with_ticket(&self, ticket: u64, tried: &[u64]) -> Option<&Arc<Backend>> {
+        let backend = self.all.iter().find(|backend| backend.ticket == Some(ticket))?;
+        let is_usable = match (tried.iter().filter(|&&id| id == backend.task.id).count(), backend.task.fault()) {
+            // The first attempt may have met an idle connection that the task had just closed.
+            (0 | 1, None) | (0, Some(Fault::Slow)) => true,
+            (0, _) => backend.task.begin_trial(),
+            _ => false,
+        };
+        is_usable.then_some(backend)
     }
 
     /// Chooses by weight among the backends of the best rank, down to `worst`. `turn` counts the route's choices. The tasks in

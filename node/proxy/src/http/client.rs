@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
-use hyper::server::conn::{http1, http2};
+use hyper::server::conn::http1;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -20,13 +20,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::framing::Framing;
 use super::response::{Outgoing, Record, Refusal};
+use super::target::Frames;
 use super::tunnel::Tunnel;
-use super::{Accepted, LocalExecutor, MAX_HEAD, STREAM_WINDOW, Worker, headers, request};
-
-/// The concurrent streams of an HTTP/2 connection.
-const MAX_STREAMS: u32 = 128;
-/// The unread data of all of them.
-const CONNECTION_WINDOW: u32 = 1 << 20;
+use super::upload::Source;
+use super::{Accepted, MAX_HEAD, Worker, headers, http2, request};
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
@@ -39,15 +36,17 @@ pub(super) struct Client {
     pub address_text: HeaderValue,
     /// The rest of the connection's life, after a 101 response.
     pub tunnel: Cell<Option<Box<Tunnel>>>,
-    /// The responses that wait for the client to read.
-    pub unread: Cell<u32>,
-    /// Whether the client has read anything of those since the last check.
-    pub has_read: Cell<bool>,
+    /// The open requests of HTTP/2 whose body has proved to be large.
+    pub large_uploads: Cell<u32>,
+    /// Whether the client has read from a full socket since the last check.
+    has_read: Cell<bool>,
     stream: RefCell<Box<dyn Stream>>,
-    /// Input that hyper's HTTP/1 server has read but not used.
-    pub unused: RefCell<Bytes>,
+    /// Input that comes before the stream's: the rest of hyper's HTTP/1 buffer, or bytes with an escaped target.
+    unused: RefCell<Bytes>,
     /// Present while the connection speaks HTTP/1.
     framing: RefCell<Option<Framing>>,
+    /// Present while it speaks HTTP/2.
+    frames: RefCell<Option<Frames>>,
     requests: Cell<u64>,
     open: Cell<u32>,
     is_blocked: Cell<bool>,
@@ -56,7 +55,7 @@ pub(super) struct Client {
 }
 
 #[derive(PartialEq)]
-enum Expiry {
+pub(super) enum Expiry {
     Idle,
     SlowHead,
     Stalled,
@@ -71,11 +70,12 @@ pub(super) async fn serve(worker: Rc<Worker>, stream: Box<dyn Stream>, accepted:
         address,
         address_text: headers::value(address.to_string()),
         tunnel: Cell::default(),
-        unread: Cell::default(),
+        large_uploads: Cell::default(),
         has_read: Cell::default(),
         stream: RefCell::new(stream),
         unused: RefCell::default(),
         framing: RefCell::default(),
+        frames: RefCell::default(),
         requests: Cell::default(),
         open: Cell::default(),
         is_blocked: Cell::default(),
@@ -84,7 +84,7 @@ pub(super) async fn serve(worker: Rc<Worker>, stream: Box<dyn Stream>, accepted:
     // Each phase is boxed, so a connection takes only the memory of the current one.
     let mut last_words = None;
     if is_h2 || Box::pin(serve_http1(&client, &mut last_words)).await {
-        Box::pin(serve_http2(&client)).await;
+        Box::pin(http2::serve(&client)).await;
     }
     if let Some(tunnel) = client.tunnel.take() {
         Box::pin(tunnel.run(Wire(client.clone()))).await;
@@ -112,32 +112,8 @@ async fn serve_http1(client: &Rc<Client>, last_words: &mut Option<Refusal>) -> b
     }
     client.framing.replace(None);
     // The copy releases hyper's buffer.
-    client.unused.replace(Bytes::copy_from_slice(&connection.into_parts().read_buf));
+    client.unused.replace([&connection.into_parts().read_buf[..], &client.unused.take()].concat().into());
     is_h2
-}
-
-async fn serve_http2(client: &Rc<Client>) {
-    let connection = http2::Builder::new(LocalExecutor)
-        .max_concurrent_streams(MAX_STREAMS)
-        .max_header_list_size(MAX_HEAD as u32)
-        .max_send_buf_size(MAX_HEAD)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .serve_connection(TokioIo::new(Wire(client.clone())), Wire(client.clone()));
-    let mut connection = pin!(connection);
-    tokio::select! {
-        biased;
-        _ = &mut connection => return,
-        expiry = client.expiry(false) => if expiry == Expiry::Stalled { return },
-        () = client.worker.draining.cancelled() => {}
-    }
-    connection.as_mut().graceful_shutdown();
-    client.since.set(Instant::now());
-    tokio::select! {
-        biased;
-        _ = connection => {}
-        _ = client.expiry(true) => {}
-    }
 }
 
 /// Closes the sending side and discards the input. Unread input would cause a reset, which can destroy the last response.
@@ -159,23 +135,65 @@ impl Client {
 
     pub fn end_request(&self) {
         self.open.set(self.open.get() - 1);
+        self.restart_clock();
+    }
+
+    pub fn restart_clock(&self) {
         self.since.set(Instant::now());
+    }
+
+    /// Whether the socket is full.
+    pub fn is_blocked(&self) -> bool {
+        self.is_blocked.get()
+    }
+
+    /// Treats all input as frames, including what the HTTP/1 server has left.
+    pub fn begin_http2(&self) {
+        let mut frames = Frames::new();
+        let unused = self.unused.take();
+        self.unused.replace(frames.filter(&unused).map_or(unused, Bytes::from));
+        self.frames.replace(Some(frames));
+    }
+
+    /// See [`Frames::has_diverged`].
+    pub fn has_diverged(&self) -> bool {
+        self.frames.borrow().as_ref().is_some_and(|frames| frames.has_diverged)
+    }
+
+    /// Follows new input. Returns what the HTTP server gets in its place, if that differs.
+    fn inspect(&self, input: &[u8]) -> Option<Vec<u8>> {
+        let mut framing = self.framing.borrow_mut();
+        let Some(framing) = framing.as_mut() else { return self.frames.borrow_mut().as_mut()?.filter(input) };
+        // While a request is open, the input may be its body or the start of a WebSocket.
+        let escaped = self.is_between_requests(framing).then(|| framing.escape_target(input)).flatten();
+        let was_in_head = framing.is_in_head();
+        framing.scan(escaped.as_deref().unwrap_or(input));
+        if !was_in_head && framing.is_in_head() {
+            self.restart_clock();
+        }
+        escaped
+    }
+
+    fn is_between_requests(&self, framing: &Framing) -> bool {
+        self.open.get() == 0 && framing.heads == self.requests.get()
     }
 
     /// Whether the next response belongs to a request line that is too long.
     fn is_target_too_long(&self) -> bool {
-        let is_next = |framing: &Framing| self.open.get() == 0 && framing.heads == self.requests.get();
-        self.framing.borrow().as_ref().is_some_and(|framing| framing.is_target_too_long() && is_next(framing))
+        self.framing
+            .borrow()
+            .as_ref()
+            .is_some_and(|framing| framing.is_target_too_long() && self.is_between_requests(framing))
     }
 
     /// Waits until the connection exceeds a limit. Requests only update fields, which is cheaper than moving a timer.
-    async fn expiry(&self, is_closing: bool) -> Expiry {
+    pub async fn expiry(&self, is_closing: bool) -> Expiry {
         let proxy = &self.worker.proxy;
         let limits = &proxy.limits;
         let mut last_read = Instant::now();
         loop {
             let now = Instant::now();
-            if self.has_read.take() || (self.unread.get() == 0 && !self.is_blocked.get()) {
+            if self.has_read.take() || !self.is_blocked.get() {
                 last_read = now;
             }
             let since = self.since.get();
@@ -214,7 +232,7 @@ impl hyper::service::Service<Request<Incoming>> for Wire {
     type Future = LocalBoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        Box::pin(request::handle(Record::new(self.0.clone()), request))
+        Box::pin(request::handle(Record::new(self.0.clone()), request.map(Source::Http1)))
     }
 }
 
@@ -222,21 +240,22 @@ impl AsyncRead for Wire {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let client = &self.0;
         let mut unused = client.unused.borrow_mut();
-        if !unused.is_empty() {
-            let length = unused.len().min(buffer.remaining());
-            buffer.put_slice(&unused.split_to(length));
-            return Poll::Ready(Ok(()));
-        }
-        let start = buffer.filled().len();
-        ready!(Pin::new(&mut **client.stream.borrow_mut()).poll_read(cx, buffer))?;
-        if let Some(framing) = client.framing.borrow_mut().as_mut() {
-            let was_in_head = framing.is_in_head();
-            framing.scan(&buffer.filled()[start..]);
-            if !was_in_head && framing.is_in_head() {
-                client.since.set(Instant::now());
+        while unused.is_empty() {
+            let start = buffer.filled().len();
+            ready!(Pin::new(&mut **client.stream.borrow_mut()).poll_read(cx, buffer))?;
+            let replacement = Some(&buffer.filled()[start..])
+                .filter(|input| !input.is_empty())
+                .and_then(|input| client.inspect(input));
+            if client.is_target_too_long() {
+                return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
             }
+            let Some(replacement) = replacement else { return Poll::Ready(Ok(())) };
+            buffer.set_filled(start);
+            *unused = replacement.into();
         }
-        Poll::Ready(if client.is_target_too_long() { Err(io::ErrorKind::InvalidData.into()) } else { Ok(()) })
+        let length = unused.len().min(buffer.remaining());
+        buffer.put_slice(&unused.split_to(length));
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -20,6 +20,8 @@ use super::{TICK, Worker};
 
 /// The pause between connections to tasks that refuse them.
 const SCOUT_INTERVAL: Duration = Duration::from_millis(4);
+/// The longest hold that a route can ask for.
+const MAX_HOLD: Duration = Duration::from_secs(3_600);
 
 /// A request's search for a task, over all its attempts.
 pub(super) struct Search<'a> {
@@ -27,6 +29,8 @@ pub(super) struct Search<'a> {
     pub route: Arc<Route>,
     pub is_h2: bool,
     pub reuse: Reuse,
+    /// The task that the client's cookie names.
+    pub ticket: Option<u64>,
     /// The tasks that have failed the request.
     pub tried: Vec<u64>,
 }
@@ -63,11 +67,31 @@ impl Search<'_> {
     }
 
     fn choose(&self, excluded: &[u64], worst: Rank) -> Option<Arc<Backend>> {
-        self.route.backends.choose(&self.route.stats.turn, &self.tried, excluded, worst)
+        let backends = &self.route.backends;
+        let own = self.ticket.and_then(|ticket| backends.with_ticket(ticket, &self.tried));
+        let own = own.filter(|backend| !excluded.contains(&backend.task.id)).cloned();
+        own.or_else(|| backends.choose(&self.route.stats.turn, &self.tried, excluded, worst))
+    }
+
+    /// The wait for a connection before another task joins the race. A client's own task gets the time to repeat a packet.
+    fn head_start(&self, backend: &Backend) -> Duration {
+        if self.ticket.is_some() && self.ticket == backend.ticket { backend.timeout * 3 } else { backend.timeout / 2 }
+    }
+
+    /// A route that states a long wait for a response also waits that long for a task.
+    fn hold_time(&self) -> Duration {
+        let usual = self.worker.proxy.limits.hold;
+        self.route.response_timeout(Some(usual)).unwrap_or(MAX_HOLD).min(MAX_HOLD).max(usual)
+    }
+
+    /// Describes why the search has failed.
+    pub fn cause(&self) -> String {
+        let error = self.route.backends.all.iter().find_map(|backend| backend.task.error());
+        error.unwrap_or_else(|| "no task accepts a connection".into())
     }
 
     async fn open(&mut self, mut chosen: Option<Arc<Backend>>) -> Result<Connection, Refusal> {
-        let deadline = Instant::now() + self.worker.proxy.limits.hold;
+        let deadline = Instant::now() + self.hold_time();
         let mut hold = Hold::default();
         let mut attempts = FuturesUnordered::new();
         let mut racing: Vec<Arc<Backend>> = Vec::new();
@@ -81,7 +105,7 @@ impl Search<'_> {
                 attempts.push(dial(backend, self.is_h2));
             }
             if let Some(latest) = racing.last() {
-                match timeout(latest.timeout / 2, attempts.next()).await {
+                match timeout(self.head_start(latest), attempts.next()).await {
                     Ok(Some((backend, result))) => {
                         racing.retain(|other| other.task.id != backend.task.id);
                         match result {
@@ -89,7 +113,7 @@ impl Search<'_> {
                                 return Ok(self.opened(connection));
                             }
                             Ok(_) => {}
-                            Err(error) => refusal = blame(&backend, &error)?,
+                            Err(error) => refusal = blame(&backend, error)?,
                         }
                         if hold.scout.is_some() {
                             sleep(SCOUT_INTERVAL).await;
@@ -129,7 +153,7 @@ impl Search<'_> {
     /// Whether a task that refuses connections may soon accept them.
     fn awaits_task(&self) -> bool {
         let limits = &self.worker.proxy.limits;
-        let starting = if self.route.stats.expects_listener.load(Relaxed) { limits.hold } else { limits.refusal };
+        let starting = if self.route.stats.expects_listener.load(Relaxed) { self.hold_time() } else { limits.refusal };
         self.route.backends.all.iter().any(|backend| backend.task.is_awaited(starting, limits.refusal))
     }
 
@@ -166,12 +190,13 @@ async fn dial(backend: Arc<Backend>, is_h2: bool) -> (Arc<Backend>, io::Result<C
 }
 
 /// Records a failed connection and returns the answer if no other succeeds. A lack of local resources ends the search.
-fn blame(backend: &Backend, error: &io::Error) -> Result<Refusal, Refusal> {
+fn blame(backend: &Backend, error: io::Error) -> Result<Refusal, Refusal> {
     if let Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM | Errno::ENOBUFS) =
         error.raw_os_error().map(Errno::from_raw)
     {
         return Err(Refusal::BUSY);
     }
-    backend.task.failed(Fault::Refused);
-    Ok(if error.kind() == io::ErrorKind::TimedOut { Refusal::TIMEOUT } else { Refusal::REFUSED })
+    let refusal = if error.kind() == io::ErrorKind::TimedOut { Refusal::TIMEOUT } else { Refusal::REFUSED };
+    backend.task.refused(error);
+    Ok(refusal)
 }

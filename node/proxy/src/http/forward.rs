@@ -9,15 +9,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming};
 use hyper::header::{self, HeaderValue};
+use hyper::http::response::Parts;
 use hyper::http::uri::PathAndQuery;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
 use tokio::time::{Instant, timeout};
 
 use super::backend::Fault;
 use super::connect::Search;
+use super::download::{Download, Endless, Progress};
 use super::headers;
+use super::hints::Hints;
 use super::pool::{Connection, Failure, Reuse};
-use super::response::{Content, Download, Record, Refusal};
+use super::response::{Content, Record, Refusal};
 use super::routes::Route;
 use super::stats::Open;
 use super::tunnel::Tunnel;
@@ -28,18 +31,23 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_ATTEMPTS: usize = 10;
 /// Those in which a task has taken it and given no response. Such a request may be what crashes the tasks.
 const MAX_CRASHES: usize = 3;
+const SILENT: &str = "its machine acknowledges no packets";
 
 /// A request in the form that the backends get.
 pub(super) struct Outbound {
     pub route: Arc<Route>,
     /// The client, behind any trusted proxies.
     pub origin: IpAddr,
+    pub is_https: bool,
     pub method: Method,
     pub target: PathAndQuery,
     pub headers: HeaderMap,
     pub is_h2: bool,
     pub is_grpc: bool,
     pub is_upgrade: bool,
+    /// The task that the client's cookie names.
+    pub ticket: Option<u64>,
+    pub hints: Option<Hints>,
 }
 
 /// The response's head, and the first frame of its body if that was awaited.
@@ -61,11 +69,11 @@ pub(super) async fn forward(
     let open = Open::new(&worker.proxy, &outbound.route.service, outbound.origin).ok_or(Refusal::BUSY)?;
     let is_idempotent = outbound.method.is_idempotent();
     let reuse = if is_idempotent && upload.is_small() { Reuse::Any } else { Reuse::Recent };
-    let mut search =
-        Search { worker: &worker, route: outbound.route.clone(), is_h2: outbound.is_h2, reuse, tried: Vec::new() };
+    let Outbound { is_h2, ticket, .. } = outbound;
+    let mut search = Search { worker: &worker, route: outbound.route.clone(), is_h2, reuse, ticket, tried: Vec::new() };
     let mut crashes = 0;
     loop {
-        let mut connection = search.connect().await?;
+        let mut connection = search.connect().await.inspect_err(|_| record.cause = Some(search.cause()))?;
         let backend = connection.backend.clone();
         record.set_task(backend.task.address);
         let setback = match attempt(&mut search, &mut connection, &outbound, upload).await {
@@ -75,14 +83,16 @@ pub(super) async fn forward(
         search.tried.push(backend.task.id);
         search.reuse = Reuse::Never;
         let mut is_blamed = false;
-        let (refusal, may_repeat) = match setback {
-            Setback::Final(refusal) => (refusal, false),
-            Setback::Dead => (Refusal::NO_RESPONSE, true),
-            Setback::Failed(Failure { is_missed }) => {
+        let (refusal, may_repeat, cause) = match setback {
+            Setback::Final(Refusal::TIMEOUT) => (Refusal::TIMEOUT, false, "no response within the timeout".into()),
+            Setback::Final(Refusal::NO_RESPONSE) => (Refusal::NO_RESPONSE, false, SILENT.into()),
+            Setback::Final(refusal) => (refusal, false, String::new()),
+            Setback::Dead => (Refusal::NO_RESPONSE, true, SILENT.into()),
+            Setback::Failed(Failure { is_missed, cause }) => {
                 worker.pools.failed(&connection);
                 is_blamed = !is_missed && connection.rested.is_none();
                 crashes += usize::from(!is_missed);
-                (Refusal::NO_RESPONSE, is_missed || (is_idempotent && crashes < MAX_CRASHES))
+                (Refusal::NO_RESPONSE, is_missed || (is_idempotent && crashes < MAX_CRASHES), cause)
             }
         };
         let is_last = !may_repeat || !upload.is_repeatable() || search.tried.len() >= MAX_ATTEMPTS;
@@ -93,6 +103,7 @@ pub(super) async fn forward(
             backend.revision.count(refusal.status);
         }
         if is_last {
+            record.cause = Some(format!("task at {}: {cause}", backend.task.address));
             return Err(refusal);
         }
     }
@@ -105,11 +116,13 @@ impl Outbound {
         *request.headers_mut() = self.headers.clone();
         *request.uri_mut() = match self.is_h2.then(|| request.headers_mut().remove(header::HOST)).flatten() {
             Some(host) => {
-                let uri = Uri::builder().scheme("http").authority(host.as_bytes()).path_and_query(self.target.clone());
+                let scheme = headers::scheme(self.route.rules.backend_tls);
+                let uri = Uri::builder().scheme(scheme).authority(host.as_bytes()).path_and_query(self.target.clone());
                 uri.build().map_err(|_| Refusal::BAD_HOST)?
             }
             None => self.target.clone().into(),
         };
+        self.hints.iter().for_each(|hints| hints.listen(&mut request));
         Ok(request)
     }
 }
@@ -172,7 +185,7 @@ async fn exchange(connection: &mut Connection, request: Request<Reader>, upload:
     {
         let is_missed = connection.link.is_unacknowledged();
         if is_missed || is_idempotent {
-            return Err(Failure { is_missed });
+            return Err(Failure { is_missed, cause: "it closed an idle connection".into() });
         }
     }
     // Many servers write the head and the body separately. Until the client has the head, a death between them is harmless.
@@ -180,14 +193,14 @@ async fn exchange(connection: &mut Connection, request: Request<Reader>, upload:
     let mut first = None;
     if is_idempotent && upload.is_repeatable() && !body.is_end_stream() && body.size_hint().exact().is_some() {
         let frame = poll_fn(|cx| connection.poll_frame(body, cx)).await;
-        first = frame.transpose().map_err(|_| Failure { is_missed: false })?;
+        first = frame.transpose().map_err(|error| Failure::new(false, &error))?;
     }
     Ok((response, first))
 }
 
 /// Turns a task's response into the client's.
 fn deliver(
-    record: &Record,
+    record: &mut Record,
     outbound: &Outbound,
     upload: &Upload,
     mut connection: Connection,
@@ -197,25 +210,71 @@ fn deliver(
     let (mut head, body) = response.into_parts();
     let backend = &connection.backend;
     backend.task.answered();
-    if head.status.is_informational() && !outbound.is_upgrade {
+    let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING);
+    if let Some(cause) = flaw(&head, outbound.is_upgrade, is_chunked) {
+        record.cause = Some(format!("task at {}: {cause}", backend.task.address));
         backend.revision.count(Refusal::NO_RESPONSE.status);
         return Err(Refusal::NO_RESPONSE);
     }
     backend.revision.count(head.status);
     upload.commit();
     let protocol = head.status.is_informational().then(|| head.headers.remove(header::UPGRADE));
-    let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING);
-    headers::remove_hop_by_hop(&mut head.headers, |name| is_chunked && name == "content-length");
+    let has_no_length = is_chunked || matches!(head.status.as_u16(), 204 | 304);
+    headers::remove_hop_by_hop(&mut head.headers, |name| has_no_length && name == "content-length");
+    headers::merge_lengths(&mut head.headers);
     head.version = Version::HTTP_11;
-    let idle_timeout = outbound.route.idle_timeout(None);
+    let route = &outbound.route;
+    if let Some(cookie) = &route.cookie
+        && let Some(ticket) = backend.ticket.filter(|_| backend.ticket != outbound.ticket)
+    {
+        // A browser would not let plain HTTP replace a secure cookie.
+        head.headers.append(header::SET_COOKIE, cookie.set(ticket, outbound.is_https && !route.rules.plain_http));
+    }
+    let idle_timeout = route.idle_timeout(None);
     let Some(protocol) = protocol else {
-        let download = Download::new(connection, body, first, upload.clone(), idle_timeout, open);
+        let is_endless = body.size_hint().exact().is_none() && (outbound.is_grpc || is_event_stream(&head.headers));
+        let download = Download {
+            worker: record.client.worker.clone(),
+            connection: Some(connection),
+            body,
+            first,
+            upload: upload.clone(),
+            idle_timeout,
+            endless: is_endless.then(|| Endless::new(route.clone())),
+            progress: Progress::default(),
+            _open: open,
+        };
         return Ok(Response::from_parts(head, Content::Task(Box::new(download))));
     };
     head.headers.extend(protocol.map(|protocol| (header::UPGRADE, protocol)));
     head.headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    let unused = connection.take_unused();
+    let (pipe, unused) = connection.upgrade().ok_or(Refusal::NO_RESPONSE)?;
     let Connection { link, backend, .. } = connection;
-    record.client.tunnel.set(Some(Box::new(Tunnel { link, backend, unused, idle_timeout, _open: open })));
+    let endless = Endless::new(route.clone());
+    record.client.tunnel.set(Some(Box::new(Tunnel {
+        link,
+        pipe,
+        backend,
+        unused,
+        idle_timeout,
+        endless,
+        _open: open,
+    })));
     Ok(Response::from_parts(head, Content::Fixed(Bytes::new())))
+}
+
+/// The reason why a response that hyper has accepted cannot go to the client.
+fn flaw(head: &Parts, is_upgrade: bool, is_chunked: bool) -> Option<&'static str> {
+    let is_known = |coding: &[u8]| coding.eq_ignore_ascii_case(b"chunked") || coding.eq_ignore_ascii_case(b"identity");
+    if head.status.is_informational() && !is_upgrade {
+        Some("it switched protocols without being asked")
+    } else if is_chunked && !headers::elements(&head.headers, header::TRANSFER_ENCODING).all(is_known) {
+        Some("its response has an unknown Transfer-Encoding")
+    } else {
+        None
+    }
+}
+
+fn is_event_stream(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|value| headers::starts_with(value.as_bytes(), headers::EVENT_STREAM))
 }

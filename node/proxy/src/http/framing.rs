@@ -1,9 +1,10 @@
 //! Follows the boundaries of the HTTP/1 requests on a connection, for three facts that hyper does not report.
 //!
 //! They are: a head has begun, its first line is too long, and it has both `Content-Length` and `Transfer-Encoding`.
-//! Only hyper's reading of a request reaches a backend, so an error here can at most choose a wrong status.
+//! Only hyper's reading of a request reaches a backend, so an error here can at most choose a wrong status. The
+//! caller of [`Framing::escape_target`] must know from hyper that no request is open.
 
-use super::MAX_TARGET;
+use super::{MAX_TARGET, target};
 
 /// The part of a line that is kept. It has room for a header with a length.
 const KEPT: usize = 64;
@@ -15,6 +16,8 @@ pub(super) struct Framing {
     skip: u64,
     line: Vec<u8>,
     line_length: usize,
+    /// Whether the earlier pieces of an incomplete line have a question mark.
+    has_query: bool,
     /// The number of complete heads.
     pub heads: u64,
     /// The number of heads before the first ambiguous one.
@@ -48,6 +51,17 @@ impl Framing {
         self.part == Part::RequestLine && self.line_length > MAX_TARGET + KEPT
     }
 
+    /// Escapes the target if the next bytes start or continue a request line. Returns `None` if they need no change.
+    pub fn escape_target(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+        if self.part != Part::RequestLine || self.skip > 0 {
+            return None;
+        }
+        let start = if self.has_text() { 0 } else { bytes.len() - bytes.trim_ascii_start().len() };
+        let end = bytes[start..].iter().position(|&byte| byte == b'\n').map_or(bytes.len(), |length| start + length);
+        let line = target::escape(&bytes[start..end], self.has_query)?;
+        Some([&bytes[..start], &line, &bytes[end..]].concat())
+    }
+
     pub fn scan(&mut self, mut bytes: &[u8]) {
         loop {
             let skipped = self.skip.min(bytes.len() as u64);
@@ -57,6 +71,7 @@ impl Framing {
             let text = &bytes[..end.unwrap_or(bytes.len())];
             self.line.extend_from_slice(&text[..text.len().min(KEPT - self.line.len())]);
             self.line_length = self.line_length.saturating_add(text.len());
+            self.has_query = end.is_none() && (self.has_query || text.contains(&b'?'));
             let Some(end) = end.filter(|_| !self.is_target_too_long()) else { return };
             self.end_line();
             self.line.clear();

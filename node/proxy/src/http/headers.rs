@@ -9,11 +9,12 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use super::client::Client;
 use super::routes::Trusted;
 
-const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(super) const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(super) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub(super) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 pub(super) const X_FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+pub(super) const EVENT_STREAM: &str = "text/event-stream";
 
 /// A header's value. Text that cannot be one, such as a line break, gives an empty value.
 pub(super) fn value(text: impl Into<Bytes>) -> HeaderValue {
@@ -48,14 +49,42 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&str) -> 
     for name in listed {
         headers.remove(name);
     }
-    let is_removed = |name: &&HeaderName| match name.as_str() {
-        "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade" | "http2-settings" => true,
-        "proxy-connection" | "proxy-authenticate" | "proxy-authorization" => true,
-        name => also(name),
-    };
-    while let Some(name) = headers.keys().find(is_removed).cloned() {
+    while let Some(name) = headers.keys().find(|name| is_hop_by_hop(name.as_str()) || also(name.as_str())).cloned() {
         headers.remove(name);
     }
+}
+
+pub(super) fn is_hop_by_hop(name: &str) -> bool {
+    matches!(name, "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade" | "http2-settings")
+        || matches!(name, "proxy-connection" | "proxy-authenticate" | "proxy-authorization")
+}
+
+/// Removes a header, and those that CGI or PHP would read as the same one. They turn `-` and `.` into `_`.
+pub(super) fn remove_spellings(headers: &mut HeaderMap, name: &HeaderName) {
+    let variable = |byte: u8| if byte.is_ascii_alphanumeric() { byte } else { b'_' };
+    let is_same = |other: &&HeaderName| other.as_str().bytes().map(variable).eq(name.as_str().bytes().map(variable));
+    while let Some(other) = headers.keys().find(is_same).cloned() {
+        headers.remove(other);
+    }
+}
+
+/// Leaves a response one plain `Content-Length`, or none. HTTP/2 clients refuse anything else.
+pub(super) fn merge_lengths(headers: &mut HeaderMap) {
+    let is_number = |text: &[u8]| !text.is_empty() && text.iter().all(u8::is_ascii_digit);
+    let mut lines = headers.get_all(header::CONTENT_LENGTH).iter();
+    if lines.next().is_none_or(|line| is_number(line.as_bytes())) && lines.next().is_none() {
+        return;
+    }
+    let lengths: Vec<_> = elements(headers, header::CONTENT_LENGTH).collect();
+    let length = lengths.first().filter(|first| is_number(first) && lengths.iter().all(|other| other == *first));
+    match length.map(|length| value(length.to_vec())) {
+        Some(length) => headers.insert(header::CONTENT_LENGTH, length),
+        None => headers.remove(header::CONTENT_LENGTH),
+    };
+}
+
+pub(super) fn scheme(is_https: bool) -> &'static str {
+    if is_https { "https" } else { "http" }
 }
 
 /// Where a request comes from, after the word of trusted proxies.
@@ -87,7 +116,11 @@ impl Origin {
                 break;
             }
         }
-        origin.is_https |= hops(X_FORWARDED_PROTO, "proto=").first().is_some_and(|proto| starts_with(proto, "https"));
+        // The proxy's own connection says nothing about its client's. Traefik states `wss` for a WebSocket.
+        if let Some(proto) = hops(X_FORWARDED_PROTO, "proto=").first().filter(|proto| !proto.is_empty()) {
+            let proto = proto.strip_prefix(b"\"").unwrap_or(proto);
+            origin.is_https = starts_with(proto, "https") || starts_with(proto, "wss");
+        }
         origin
     }
 
@@ -104,7 +137,7 @@ impl Origin {
 
     /// Tells the backend about the client. The headers of untrusted clients are already gone.
     pub fn describe(&self, client: &Client, host: &HeaderValue, headers: &mut HeaderMap) {
-        let proto = if self.is_https { "https" } else { "http" };
+        let proto = scheme(self.is_https);
         let has_chain = self.is_trusted && headers.contains_key(header::FORWARDED);
         let is_direct = self.address == client.address;
         let address = if is_direct { client.address_text.clone() } else { value(self.address.to_string()) };

@@ -106,7 +106,7 @@ impl Link {
         is_suspect && self.silence(backend.timeout * 4).is_some()
     }
 
-    fn closed(&self, is_in_order: bool) {
+    pub fn closed(&self, is_in_order: bool) {
         self.0.is_closed_in_order.set(self.0.is_closed_in_order.get().or(Some(is_in_order)));
     }
 

@@ -3,23 +3,32 @@
 //! The process has one [`Proxy`]. Each worker thread runs a current-thread runtime with a `LocalSet`, and has one
 //! [`Worker`], which owns that thread's connections to backends. A request never leaves its thread.
 //!
-//! A request passes through [`client`], [`request`], [`connect`], [`forward`] and [`response`], in that order.
+//! A request passes through [`client`], [`request`], [`gate`], [`connect`], [`forward`] and [`response`], in that order.
 
 mod backend;
 mod client;
+mod compress;
 mod connect;
+mod download;
+mod edits;
 mod forward;
 mod framing;
 pub mod fuzz_entry;
+mod gate;
 mod headers;
+mod hints;
+mod http2;
 mod link;
 mod path;
+mod pipe;
 mod pool;
 mod request;
 mod response;
 mod routes;
 pub mod share;
 mod stats;
+mod sticky;
+mod target;
 #[cfg(test)]
 mod tests;
 mod tunnel;
@@ -29,11 +38,12 @@ use std::cell::{Ref, RefCell};
 use std::net::{IpAddr, SocketAddr};
 use std::rc::{Rc, Weak};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
+use hyper::header::HeaderValue;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -70,7 +80,7 @@ pub struct Limits {
     pub requests: u64,
     /// The held requests of all services, of which one service gets at most a third.
     pub held: u64,
-    /// A request's wait for a task.
+    /// A request's wait for a task, unless its route allows a longer wait for a response.
     pub hold: Duration,
     /// The time for which requests wait for a task that refuses connections, unless it is probably starting.
     pub refusal: Duration,
@@ -84,6 +94,8 @@ pub struct Limits {
     pub idle: Duration,
     /// The time that a client gets to finish with a connection that the proxy wants to close.
     pub closing: Duration,
+    /// The rest of the life of a WebSocket or an event stream that delays its task's successor.
+    pub farewell: Duration,
 }
 
 impl Default for Limits {
@@ -98,6 +110,7 @@ impl Default for Limits {
             stall: Duration::from_secs(60),
             idle: Duration::from_secs(75),
             closing: Duration::from_secs(10),
+            farewell: Duration::from_secs(2),
         }
     }
 }
@@ -114,7 +127,7 @@ pub struct Accepted {
 
 /// The result of a TLS handshake.
 pub struct Tls {
-    /// The name that the client asked for, in lower case.
+    /// The name that the client asked for, in lower case. A connection without one serves the hosts of all namespaces.
     pub server_name: Option<String>,
     /// Whether ALPN chose `h2`.
     pub is_h2: bool,
@@ -128,6 +141,8 @@ pub struct Proxy {
     totals: Arc<stats::Totals>,
     started: Instant,
     draining_since: OnceLock<Instant>,
+    encoders: Arc<Semaphore>,
+    wide_windows: Arc<Semaphore>,
 }
 
 impl Proxy {
@@ -135,7 +150,9 @@ impl Proxy {
     pub fn new(hooks: Arc<dyn Hooks>, limits: Limits) -> Arc<Self> {
         let routes = watch::Sender::new(Arc::default());
         let (totals, started, draining_since) = (Arc::default(), Instant::now(), OnceLock::new());
-        Arc::new(Self { hooks, limits, routes, totals, started, draining_since })
+        let encoders = Arc::new(Semaphore::new(compress::MAX_ENCODERS));
+        let wide_windows = Arc::new(Semaphore::new(http2::MAX_WIDE));
+        Arc::new(Self { hooks, limits, routes, totals, started, draining_since, encoders, wide_windows })
     }
 
     /// Every request that starts after the call uses this table.
@@ -174,6 +191,8 @@ pub struct Worker {
     changed: Notify,
     /// Each worker has its own token, because every poll of one takes a lock.
     draining: CancellationToken,
+    /// The last header `Date`, and its second.
+    date: RefCell<Option<(u64, HeaderValue)>>,
 }
 
 impl Worker {
@@ -188,6 +207,7 @@ impl Worker {
             pools: Pools::default(),
             changed: Notify::new(),
             draining: CancellationToken::new(),
+            date: RefCell::default(),
         });
         tokio::task::spawn_local(Self::maintain(Rc::downgrade(&worker), updates));
         worker
@@ -208,6 +228,14 @@ impl Worker {
             self.routes.replace(routes);
         }
         self.routes.borrow()
+    }
+
+    fn date(&self) -> HeaderValue {
+        let now = SystemTime::now().max(SystemTime::UNIX_EPOCH);
+        let second = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        let mut date = self.date.borrow_mut();
+        date.take_if(|(known, _)| *known != second);
+        date.get_or_insert_with(|| (second, headers::value(httpdate::fmt_http_date(now)))).1.clone()
     }
 
     async fn maintain(worker: Weak<Self>, mut updates: watch::Receiver<Arc<Routes>>) {

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::backend::{Backend, Task};
 use super::link::Link;
+use super::pipe::Pipe;
 use super::upload::Reader;
 use super::{LocalExecutor, MAX_HEAD, STREAM_WINDOW};
 
@@ -35,6 +36,8 @@ const EARLY: Duration = Duration::from_millis(1_600);
 const WARY: Duration = Duration::from_secs(10);
 /// The streams on one HTTP/2 connection. RFC 9113 recommends that servers allow this many.
 const MAX_STREAMS: usize = 100;
+/// The headers of an HTTP/1 response.
+const MAX_HEADERS: usize = 1_000;
 
 /// The use of a connection by one request.
 pub(super) struct Connection {
@@ -54,7 +57,8 @@ enum Channel {
 struct Http1 {
     sender: http1::SendRequest<Reader>,
     /// Absent once HTTP has ended on the link.
-    driver: Option<http1::Connection<TokioIo<Link>, Reader>>,
+    driver: Option<http1::Connection<TokioIo<Pipe>, Reader>>,
+    pipe: Pipe,
     /// The input after that end.
     unused: Bytes,
 }
@@ -70,6 +74,15 @@ struct Http2 {
 pub(super) struct Failure {
     /// Whether the task cannot have received it.
     pub is_missed: bool,
+    pub cause: String,
+}
+
+impl Failure {
+    /// hyper states the details only in the sources of an error.
+    pub fn new(is_missed: bool, error: &(dyn Error + 'static)) -> Self {
+        let causes = std::iter::successors(Some(error), |&error| error.source());
+        Self { is_missed, cause: causes.map(ToString::to_string).collect::<Vec<_>>().join(": ") }
+    }
 }
 
 impl Http1 {
@@ -91,7 +104,8 @@ impl Http1 {
 impl Connection {
     pub async fn open(backend: Arc<Backend>, is_h2: bool) -> io::Result<Self> {
         let link = Link::connect(backend.task.address, is_h2).await?;
-        let io = TokioIo::new(link.clone());
+        let pipe = Pipe::open(link.clone(), &backend.task, is_h2).await?;
+        let io = TokioIo::new(pipe.clone());
         let channel = if is_h2 {
             // A stream whose client is slow must not use up the window of the others.
             let handshake = http2::Builder::new(LocalExecutor)
@@ -105,9 +119,17 @@ impl Connection {
             let (used, has_failed) = (Cell::new(Instant::now()), Cell::new(false));
             Channel::Http2(Rc::new(Http2 { sender, link: link.clone(), used, has_failed }))
         } else {
-            let handshake = http1::Builder::new().max_buf_size(MAX_HEAD).title_case_headers(true).handshake(io);
+            // The client gets the response in a clean form, so a sloppy head cannot mislead it.
+            let handshake = http1::Builder::new()
+                .max_buf_size(MAX_HEAD)
+                .max_headers(MAX_HEADERS)
+                .allow_spaces_after_header_name_in_responses(true)
+                .allow_obsolete_multiline_headers_in_responses(true)
+                .ignore_invalid_headers_in_responses(true)
+                .title_case_headers(true)
+                .handshake(io);
             let (sender, driver) = handshake.await.map_err(io::Error::other)?;
-            Channel::Http1(Box::new(Http1 { sender, driver: Some(driver), unused: Bytes::new() }))
+            Channel::Http1(Box::new(Http1 { sender, driver: Some(driver), pipe, unused: Bytes::new() }))
         };
         Ok(Self { channel, link, backend, rested: None })
     }
@@ -125,7 +147,7 @@ impl Connection {
                 });
                 let result = result.await;
                 self.link.watch(false);
-                result.map_err(|_| Failure { is_missed: self.link.missed_request() })
+                result.map_err(|error| Failure::new(self.link.missed_request(), &error))
             }
             Channel::Http2(http2) => Box::pin(http2.send(request)).await,
         }
@@ -146,10 +168,11 @@ impl Connection {
         }
     }
 
-    /// The input that followed a 101 response.
-    pub fn take_unused(&mut self) -> Bytes {
-        let Channel::Http1(http1) = &mut self.channel else { return Bytes::new() };
-        http1.driver.take().map_or_else(|| std::mem::take(&mut http1.unused), |driver| driver.into_parts().read_buf)
+    /// The stream after a 101 response, and the input that followed the response.
+    pub fn upgrade(&mut self) -> Option<(Pipe, Bytes)> {
+        let Channel::Http1(http1) = &mut self.channel else { return None };
+        let unused = http1.driver.take().map(|driver| driver.into_parts().read_buf);
+        Some((http1.pipe.clone(), unused.unwrap_or_else(|| std::mem::take(&mut http1.unused))))
     }
 
     /// Keeps further requests off the connection.
@@ -170,7 +193,7 @@ impl Http2 {
                 cause.is_remote() && (cause.is_go_away() || cause.reason() == Some(h2::Reason::REFUSED_STREAM))
             });
             self.has_failed.set(self.has_failed.get() || !cause.is_some_and(h2::Error::is_reset));
-            Failure { is_missed: is_unsent || is_refused }
+            Failure::new(is_unsent || is_refused, &error)
         })
     }
 

@@ -4,31 +4,39 @@ use std::borrow::Cow;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use hyper::body::Incoming;
+use bytes::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::http::uri::PathAndQuery;
 use hyper::{Method, Request, Response, StatusCode, Version};
 
+use super::compress::Wish;
 use super::forward::{self, Outbound};
+use super::gate::Original;
 use super::headers::{self, Origin};
 use super::response::{Content, Outgoing, Record, Refusal, redirect};
 use super::routes::Route;
-use super::upload::Upload;
+use super::upload::{Source, Upload};
 use super::{MAX_TARGET, path};
+use crate::table::Redirect;
 
 /// hyper enforces the same number for HTTP/1.
 const MAX_HEADERS: usize = 100;
 const CHALLENGES: &str = "/.well-known/acme-challenge/";
+/// The path at which load balancers check the proxy itself.
+const HEALTH: &str = "/.rialto/health";
 
-pub(super) async fn handle(mut record: Record, request: Request<Incoming>) -> Result<Response<Outgoing>, Infallible> {
+pub(super) async fn handle(mut record: Record, request: Request<Source>) -> Result<Response<Outgoing>, Infallible> {
     let (head, body) = request.into_parts();
     let (is_http1, is_head) = (head.version < Version::HTTP_2, head.method == Method::HEAD);
     let upload = Upload::new(body);
     record.describe(&head);
     let (mut response, is_broken) = match respond(&mut record, head, &upload).await {
         Ok(response) => (response, false),
-        Err(refusal) => (refusal.to_response(), refusal.status == StatusCode::BAD_REQUEST),
+        Err(refusal) => {
+            record.explain(refusal);
+            (refusal.to_response(), refusal.status == StatusCode::BAD_REQUEST)
+        }
     };
     let is_last = is_broken || !upload.is_read() || record.client.worker.proxy.draining_since.get().is_some();
     if is_http1 && is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -45,17 +53,23 @@ async fn respond(record: &mut Record, mut head: Parts, upload: &Upload) -> Resul
         return Err(Refusal::AMBIGUOUS);
     }
     check(&mut head, upload)?;
+    if let Some(response) = answer_probe(&head) {
+        record.omit();
+        return Ok(response);
+    }
     let authority = authority(&head)?;
     let host = host_name(&authority).ok_or(Refusal::BAD_HOST)?;
     let token = challenge_token(&head);
+    let is_passed_through = |route: &Arc<Route>| route.rules.passthrough_port.is_some();
     if let Some(token) = token
+        && !record.client.worker.routes().of_host(&host).iter().any(is_passed_through)
         && let Some(answer) = record.client.worker.proxy.hooks.challenge(&host, token).await
     {
         return Ok(Response::new(Content::Fixed(answer.into())));
     }
 
     let client = record.client.clone();
-    let (route, origin) = {
+    let (route, origin, gated) = {
         let routes = client.worker.routes();
         let origin = Origin::new(&client, &head.headers, &routes.trusted_proxies);
         record.set_origin(origin.address);
@@ -70,26 +84,67 @@ async fn respond(record: &mut Record, mut head: Parts, upload: &Upload) -> Resul
         {
             return Err(Refusal::MISDIRECTED);
         }
-        if let Some(port) = client.accepted.https_port.filter(|_| !origin.is_https && !route.rules.plain_http) {
+        // The task of such a route must get the handshake itself.
+        if is_passed_through(route) && client.accepted.tls.is_some() {
+            return Err(Refusal::MISDIRECTED);
+        }
+        let is_served = origin.is_https || route.rules.plain_http || is_passed_through(route);
+        if let Some(port) = client.accepted.https_port.filter(|_| !is_served) {
             let port = if port == 443 { String::new() } else { format!(":{port}") };
             let location = format!("https://{host}{port}{}", with_query(head.uri.path(), &head));
             return if token.is_some() { Err(Refusal::NO_ROUTE) } else { Ok(redirect(308, location)) };
         }
-        routes.admit(route, &host, head.uri.path(), origin.address, &head.headers)?;
-        (route.clone(), origin)
+        let gated = routes.admit(route, &host, head.uri.path(), origin.address, &head.headers)?;
+        (route.clone(), origin, gated)
     };
-    if let Some(rule) = &route.rules.redirect {
-        let mut location = rule.to.clone();
-        if rule.keep_path && !location.contains(['?', '#']) {
-            // A location that starts with two slashes would name another host.
-            let path = backend_path(&route, &head)?.trim_start_matches(['/', '\\']);
-            location = format!("{}/{}", location.trim_end_matches('/'), with_query(path, &head));
-        }
-        return Ok(redirect(rule.status, location));
+    let redirection = route.rules.redirect.as_ref().map(|rule| follow(rule, &route, &head)).transpose()?;
+    if gated.is_empty()
+        && let Some(response) = redirection
+    {
+        return Ok(response);
     }
     upload.limit(route.rules.max_body)?;
-    let outbound = prepare(record, head, &authority, &origin, route, upload)?;
+    record.wish = route.rules.compress.then(|| Box::new(Wish::new(&head)));
+    let original = (!gated.is_empty())
+        .then(|| Original { target: headers::value(with_query(head.uri.path(), &head)), host: authority.clone() });
+    let mut outbound = prepare(record, head, &authority, &origin, route, upload)?;
+    if let Some(original) = original {
+        for gate in gated.iter().filter_map(|route| route.gate.as_ref()) {
+            if let Some(denial) = Box::pin(gate.ask(record, &original, &mut outbound)).await? {
+                return Ok(denial);
+            }
+        }
+    }
+    if let Some(response) = redirection {
+        return Ok(response);
+    }
+    outbound.route.request_edits.apply_to_request(&mut outbound.headers);
     forward::forward(record, outbound, upload).await
+}
+
+/// Answers a request about the proxy itself. It needs no host.
+fn answer_probe(head: &Parts) -> Option<Response<Content>> {
+    let text = match head.uri.path() {
+        HEALTH => "ok\n",
+        "*" => "",
+        _ => return None,
+    };
+    let mut response = Response::new(Content::Fixed(Bytes::from_static(text.as_bytes())));
+    if !text.is_empty() {
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
+    Some(response)
+}
+
+fn follow(rule: &Redirect, route: &Route, head: &Parts) -> Result<Response<Content>, Refusal> {
+    let mut location = rule.to.clone();
+    if rule.keep_path && !location.contains(['?', '#']) {
+        // A location that starts with two slashes would name another host.
+        let path = backend_path(route, head)?.trim_start_matches(['/', '\\']);
+        location = format!("{}/{}", location.trim_end_matches('/'), with_query(path, head));
+    }
+    Ok(redirect(rule.status, location))
 }
 
 /// Refuses what a backend could read in another way than the proxy.
@@ -102,10 +157,11 @@ fn check(head: &mut Parts, upload: &Upload) -> Result<(), Refusal> {
     let has_bad_length = upload.length().is_none() && head.headers.contains_key(header::CONTENT_LENGTH);
     let expects_more =
         headers::elements(&head.headers, header::EXPECT).any(|e| !e.eq_ignore_ascii_case(b"100-continue"));
+    let has_path = head.uri.path().starts_with('/') || (head.method == Method::OPTIONS && head.uri.path() == "*");
     let problems = [
         (head.method == Method::CONNECT, Refusal::CONNECT),
         (head.uri.path_and_query().is_some_and(|target| target.as_str().len() > MAX_TARGET), Refusal::LONG_TARGET),
-        (!head.uri.path().starts_with('/'), Refusal::BAD_TARGET),
+        (!has_path, Refusal::BAD_TARGET),
         (head.headers.len() > MAX_HEADERS, Refusal::MANY_HEADERS),
         (has_other_coding || has_bad_length, Refusal::AMBIGUOUS),
         (expects_more, Refusal::EXPECTATION),
@@ -175,7 +231,7 @@ fn wanted_upgrade(head: &Parts) -> Option<HeaderValue> {
 }
 
 fn prepare(
-    record: &Record,
+    record: &mut Record,
     head: Parts,
     authority: &HeaderValue,
     origin: &Origin,
@@ -218,5 +274,17 @@ fn prepare(
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     }
     let is_h2 = (is_grpc || route.rules.h2c) && !is_upgrade;
-    Ok(Outbound { route, origin: origin.address, method, target, headers, is_h2, is_grpc, is_upgrade })
+    Ok(Outbound {
+        ticket: route.cookie.as_ref().and_then(|cookie| cookie.read(&headers)),
+        hints: record.hints.take(),
+        route,
+        origin: origin.address,
+        is_https: origin.is_https,
+        method,
+        target,
+        headers,
+        is_h2,
+        is_grpc,
+        is_upgrade,
+    })
 }

@@ -1,27 +1,27 @@
-//! What a client gets: the proxy's own answers, a task's body, and the record of the exchange for counters and the log.
+//! What a client gets: the proxy's own answers, the kinds of bodies, and the record of the exchange for counters and the log.
 
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll, ready};
-use std::time::{Duration, SystemTime};
+use std::task::{Context, Poll};
+use std::time::SystemTime;
 
 use bytes::Bytes;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Frame, SizeHint};
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 use serde::Serialize;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::Instant;
 
 use super::client::Client;
-use super::pool::Connection;
+use super::compress::{Gzip, Wish};
+use super::download::Download;
+use super::headers;
+use super::hints::Hints;
 use super::routes::Route;
-use super::stats::Open;
-use super::upload::Upload;
-use super::{TICK, headers};
 
 /// The status that nginx logs for a request whose client has left.
 const ABANDONED: u16 = 499;
@@ -29,7 +29,7 @@ const ABANDONED: u16 = 499;
 const MAX_LOGGED: usize = 1_024;
 
 /// An error that the proxy itself answers. Its text reveals nothing about the cluster.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub(super) struct Refusal {
     pub status: StatusCode,
@@ -56,6 +56,7 @@ impl Refusal {
     pub const BUSY: Self = Self::new(503, "The service has too many open requests.\n");
     pub const NO_TASK: Self = Self::new(503, "The service is not running.\n");
     pub const NO_USERS: Self = Self::new(503, "This site's list of users is unavailable.\n");
+    pub const NO_GATE: Self = Self::new(503, "This site's sign-in service is unavailable.\n");
     pub const TIMEOUT: Self = Self::new(504, "The service did not respond in time.\n");
 
     const fn new(status: u16, text: &'static str) -> Self {
@@ -98,66 +99,7 @@ pub(super) fn redirect(status: u16, location: String) -> Response<Content> {
 pub(super) enum Content {
     Fixed(Bytes),
     Task(Box<Download>),
-}
-
-/// The body of a task's response.
-pub(super) struct Download {
-    connection: Option<Connection>,
-    body: Incoming,
-    first: Option<Frame<Bytes>>,
-    has_ended: bool,
-    upload: Upload,
-    idle_timeout: Option<Duration>,
-    /// Only a body that has had to wait has a timer.
-    timer: Option<Pin<Box<Sleep>>>,
-    waiting_since: Option<Instant>,
-    _open: Open,
-}
-
-impl Download {
-    pub fn new(
-        connection: Connection,
-        body: Incoming,
-        first: Option<Frame<Bytes>>,
-        upload: Upload,
-        idle_timeout: Option<Duration>,
-        open: Open,
-    ) -> Self {
-        let connection = Some(connection);
-        Self {
-            connection,
-            body,
-            first,
-            has_ended: false,
-            upload,
-            idle_timeout,
-            timer: None,
-            waiting_since: None,
-            _open: open,
-        }
-    }
-
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Refusal>>> {
-        let (None, Some(connection)) = (&self.first, &mut self.connection) else {
-            return Poll::Ready(self.first.take().map(Ok));
-        };
-        if let Poll::Ready(frame) = connection.poll_frame(&mut self.body, cx) {
-            self.waiting_since = None;
-            self.has_ended = frame.as_ref().is_none_or(|frame| frame.as_ref().is_ok_and(Frame::is_trailers));
-            return Poll::Ready(frame.map(|frame| frame.map_err(|_| Refusal::NO_RESPONSE)));
-        }
-        let since = *self.waiting_since.get_or_insert_with(Instant::now);
-        let interval = self.idle_timeout.map_or(TICK, |limit| limit.min(TICK));
-        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(interval)));
-        loop {
-            ready!(timer.as_mut().poll(cx));
-            let is_idle = self.idle_timeout.is_some_and(|limit| self.upload.progress(since).0.elapsed() >= limit);
-            if is_idle || connection.link.is_dead(&connection.backend) {
-                return Poll::Ready(Some(Err(Refusal::TIMEOUT)));
-            }
-            timer.as_mut().reset(Instant::now() + interval);
-        }
-    }
+    Compressed(Box<Gzip>),
 }
 
 /// A request from its head to the end of its response.
@@ -165,6 +107,12 @@ pub(super) struct Record {
     pub client: Rc<Client>,
     pub is_ambiguous: bool,
     pub route: Option<Arc<Route>>,
+    /// Why the tasks gave no response.
+    pub cause: Option<String>,
+    /// Present if the client can take Early Hints.
+    pub hints: Option<Hints>,
+    /// Present if the route compresses.
+    pub wish: Option<Box<Wish>>,
     start: Instant,
     status: Option<u16>,
     /// Present if the access log is on.
@@ -187,6 +135,9 @@ struct Line {
     service: Option<String>,
     task: Option<SocketAddr>,
     user_agent: String,
+    /// The cause of a 502 or 504 from the proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
 }
 
 impl Record {
@@ -195,6 +146,9 @@ impl Record {
             is_ambiguous: client.begin_request(),
             client,
             route: None,
+            cause: None,
+            hints: None,
+            wish: None,
             start: Instant::now(),
             status: None,
             line: None,
@@ -228,10 +182,40 @@ impl Record {
         self.line.iter_mut().for_each(|line| line.task = Some(address));
     }
 
-    /// Counts the response, and keeps the record until its body ends.
-    pub fn finish(mut self, response: Response<Content>) -> Response<Outgoing> {
-        self.count(response.status().as_u16());
-        response.map(|content| Outgoing { content, record: self, is_unread: false })
+    /// Logs the cause if the refusal means that the tasks have failed.
+    pub fn explain(&mut self, refusal: Refusal) {
+        let (502 | 504, Some(route), Some(cause)) = (refusal.status.as_u16(), &self.route, &self.cause) else { return };
+        // A task can put its own text into an error of HTTP/2.
+        let cause: String = cause.chars().filter(|c| !c.is_control()).take(MAX_LOGGED).collect();
+        if let Some(omitted) = route.service.complain(Instant::now()) {
+            let (host, path, status) = (&route.rules.host, &route.rules.path, refusal.status.as_u16());
+            let omitted =
+                if omitted > 0 { format!(" ({omitted} earlier failures were not logged)") } else { String::new() };
+            tracing::warn!("route {host}{path} answered {status}: {cause}{omitted}");
+        }
+        if let Some(line) = &mut self.line {
+            line.error = Some(cause);
+        }
+    }
+
+    /// Applies the route's rules for responses, counts the response, and keeps the record until its body ends.
+    pub fn finish(mut self, mut response: Response<Content>) -> Response<Outgoing> {
+        if let Some(route) = &self.route {
+            route.response_edits.apply(response.headers_mut());
+        }
+        if let Some(wish) = self.wish.take() {
+            response = wish.apply(response, &self.client.worker.proxy.encoders);
+        }
+        if self.status.is_none() {
+            self.count(response.status().as_u16());
+        }
+        response.map(|content| Outgoing { content, record: self })
+    }
+
+    /// Keeps the request out of the counters and the log.
+    pub fn omit(&mut self) {
+        self.status = Some(StatusCode::OK.as_u16());
+        self.line = None;
     }
 
     fn count(&mut self, status: u16) {
@@ -260,20 +244,15 @@ impl Drop for Record {
     }
 }
 
-/// The body that hyper sends to the client.
+/// The body that the client gets.
 pub(super) struct Outgoing {
     content: Content,
     record: Record,
-    /// Whether hyper has a frame and has not asked for the next one.
-    is_unread: bool,
 }
 
 impl Outgoing {
-    fn set_unread(&mut self, is_unread: bool) {
-        let client = &self.record.client;
-        client.has_read.set(client.has_read.get() || self.is_unread);
-        client.unread.set(client.unread.get() + u32::from(is_unread) - u32::from(self.is_unread));
-        self.is_unread = is_unread;
+    pub fn client(&self) -> &Client {
+        &self.record.client
     }
 }
 
@@ -285,8 +264,8 @@ impl Body for Outgoing {
         let frame = match &mut self.content {
             Content::Fixed(text) => Poll::Ready((!text.is_empty()).then(|| Ok(Frame::data(std::mem::take(text))))),
             Content::Task(download) => download.poll_frame(cx),
+            Content::Compressed(gzip) => gzip.poll_frame(cx),
         };
-        self.set_unread(frame.is_ready());
         if let (Some(line), Poll::Ready(Some(Ok(frame)))) = (&mut self.record.line, &frame) {
             line.bytes += frame.data_ref().map_or(0, Bytes::len) as u64;
         }
@@ -296,30 +275,17 @@ impl Body for Outgoing {
     fn is_end_stream(&self) -> bool {
         match &self.content {
             Content::Fixed(text) => text.is_empty(),
-            Content::Task(download) => download.first.is_none() && download.body.is_end_stream(),
+            Content::Task(download) => download.is_end_stream(),
+            Content::Compressed(gzip) => gzip.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         let length = match &self.content {
             Content::Fixed(text) => Some(text.len() as u64),
-            Content::Task(download) => {
-                let first = download.first.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
-                download.body.size_hint().exact().map(|rest| rest + first as u64)
-            }
+            Content::Task(download) => download.length(),
+            Content::Compressed(_) => None,
         };
         length.map_or_else(SizeHint::default, SizeHint::with_exact)
-    }
-}
-
-impl Drop for Outgoing {
-    fn drop(&mut self) {
-        self.set_unread(false);
-        if let Content::Task(download) = &mut self.content
-            && (download.has_ended || download.body.is_end_stream())
-            && let Some(connection) = download.connection.take()
-        {
-            self.record.client.worker.pools.release(connection);
-        }
     }
 }

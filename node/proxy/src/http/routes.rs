@@ -15,16 +15,20 @@ use ipnet::IpNet;
 use sha2::{Digest, Sha256};
 
 use super::backend::{Backend, Backends, Task};
+use super::edits::Edits;
+use super::gate::Gate;
 use super::path::{self, Loose};
 use super::response::Refusal;
 use super::stats::{RouteStats, ServiceStats, Stats};
+use super::sticky::{self, Cookie};
 use crate::table::{self, Table};
 
 #[derive(Default)]
 pub(super) struct Routes {
     /// By name, and by `.` and the domain for a wildcard. The longest path comes first.
     hosts: HashMap<String, Vec<Arc<Route>>>,
-    tasks: HashMap<(SocketAddr, String), Arc<Task>>,
+    /// By address, name and [`Task::tls_host`].
+    tasks: HashMap<(SocketAddr, String, Option<String>), Arc<Task>>,
     pub stats: Stats,
     pub trusted_proxies: Trusted,
     pub access_log: bool,
@@ -40,6 +44,13 @@ pub(super) struct Route {
     pub backends: Backends,
     pub stats: Arc<RouteStats>,
     pub service: Arc<ServiceStats>,
+    /// Present if the route is sticky.
+    pub cookie: Option<Cookie>,
+    pub request_edits: Edits,
+    pub response_edits: Edits,
+    pub gate: Option<Gate>,
+    /// Whether this is the route of a [`Gate`]. It has the host and the path of the route that it guards.
+    is_gate: bool,
 }
 
 /// Addresses and CIDR ranges. An entry that is neither matches nothing.
@@ -103,11 +114,36 @@ impl Routes {
 
     fn compile(&mut self, old: &Self, mut rules: table::Route) -> Route {
         let service = self.stats.service(&old.stats, &rules.namespace, &rules.service);
+        let gate = rules.forward_auth.as_mut().map(|auth| {
+            let question = table::Route {
+                namespace: rules.namespace.clone(),
+                host: rules.host.clone(),
+                path: rules.path.clone(),
+                backends: std::mem::take(&mut auth.backends),
+                ..table::Route::default()
+            };
+            let (stats, service) = self.stats.gate(&old.stats, &rules.id, &service);
+            Gate::new(auth, Route { is_gate: true, ..self.assemble(old, question, stats, service) })
+        });
+        let stats = self.stats.route(&old.stats, &rules.id);
+        Route { gate, ..self.assemble(old, rules, stats, service) }
+    }
+
+    fn assemble(
+        &mut self,
+        old: &Self,
+        mut rules: table::Route,
+        stats: Arc<RouteStats>,
+        service: Arc<ServiceStats>,
+    ) -> Route {
+        let tls_host = rules.backend_tls.then(|| rules.host.clone());
         let mut backends = Backends::default();
         for table::Backend { address, task, revision, weight, timeout_ms } in std::mem::take(&mut rules.backends) {
-            let find = |key: &_| old.tasks.get(key).cloned().unwrap_or_else(|| Arc::new(Task::new(address)));
+            let new = || Arc::new(Task::new(address, tls_host.clone()));
+            let find = |key: &_| old.tasks.get(key).cloned().unwrap_or_else(new);
             backends.push(Backend {
-                task: self.tasks.entry((address, task)).or_insert_with_key(find).clone(),
+                ticket: rules.sticky.then(|| sticky::ticket(&task)),
+                task: self.tasks.entry((address, task, tls_host.clone())).or_insert_with_key(find).clone(),
                 revision: service.revision(&revision),
                 weight: weight.into(),
                 timeout: Duration::from_millis(timeout_ms.clamp(20, 60_000)),
@@ -120,8 +156,13 @@ impl Routes {
             allowed: Ranges::new(&rules.allow),
             digests: digests.filter_map(|digest| STANDARD.decode(digest).ok()?.try_into().ok()).collect(),
             backends,
-            stats: self.stats.route(&old.stats, &rules.id),
+            stats,
             service,
+            cookie: rules.sticky.then(|| Cookie::new(&rules.service)),
+            request_edits: Edits::new(&rules.request_headers),
+            response_edits: Edits::new(&rules.response_headers),
+            gate: None,
+            is_gate: false,
             rules,
         }
     }
@@ -131,36 +172,51 @@ impl Routes {
         self.hosts.get(host).or_else(|| self.hosts.get(&host[host.find('.')?..])).map_or(&[], Vec::as_slice)
     }
 
+    /// The route that has the place of one from an earlier table.
+    pub fn current(&self, old: &Route) -> Option<&Arc<Route>> {
+        let is_same = |route: &&Arc<Route>| route.prefix == old.prefix && route.rules.namespace == old.rules.namespace;
+        self.hosts.get(&host_key(&old.rules.host))?.iter().find(is_same)
+    }
+
     /// The version in this table of a route from an earlier one, unless it has guards that a request has not passed.
     pub fn successor(&self, old: &Route) -> Option<Arc<Route>> {
-        let is_same = |route: &&Arc<Route>| route.prefix == old.prefix && route.rules.namespace == old.rules.namespace;
-        self.hosts.get(&host_key(&old.rules.host))?.iter().find(is_same).cloned().filter(|new| {
+        let new = self.current(old)?;
+        if old.is_gate {
+            return new.gate.as_ref().map(|gate| gate.route.clone());
+        }
+        let has_passed_gate = new.gate.is_none() || new.rules.forward_auth == old.rules.forward_auth;
+        has_passed_gate.then(|| new.clone()).filter(|new| {
             !new.is_guarded() || (&new.rules.allow, &new.rules.auth) == (&old.rules.allow, &old.rules.auth)
         })
     }
 
     /// Applies the guards of the chosen route, and of every other route under which a backend could place the path.
+    /// Returns those of the routes whose gate the request must still pass. The chosen route comes last.
     pub fn admit(
         &self,
-        chosen: &Route,
+        chosen: &Arc<Route>,
         host: &str,
         path: &str,
         client: IpAddr,
         headers: &HeaderMap,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Vec<Arc<Route>>, Refusal> {
         chosen.admit(client, headers)?;
-        let is_other_guard = |route: &Route| !std::ptr::eq(route, chosen) && route.is_guarded();
+        let is_other_guard =
+            |route: &Arc<Route>| !Arc::ptr_eq(route, chosen) && (route.is_guarded() || route.gate.is_some());
+        let mut gated = Vec::new();
         let loose = LazyCell::new(|| Loose::new(path));
         for route in self.of_host(host) {
             if is_other_guard(route) && (loose.climbs || path::is_under(&loose.path, &route.loose_prefix)) {
                 route.admit(client, headers)?;
+                gated.extend(route.gate.as_ref().map(|_| route.clone()));
             }
             // No reading of the path reaches the routes after this one.
             if route.prefix.is_empty() || (path::is_under(path.as_bytes(), &route.prefix) && !loose.climbs) {
                 break;
             }
         }
-        Ok(())
+        gated.extend(chosen.gate.as_ref().map(|_| chosen.clone()));
+        Ok(gated)
     }
 }
 

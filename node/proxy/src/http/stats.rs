@@ -17,6 +17,9 @@ use crate::lock;
 
 /// The revisions without tasks whose counters a service keeps.
 const EARLIER_REVISIONS: usize = 4;
+/// The failed requests of one service that the log describes in each period.
+const MAX_COMPLAINTS: u64 = 10;
+const COMPLAINT_PERIOD: Duration = Duration::from_secs(60);
 
 /// The requests of a namespace, or of all.
 #[derive(Default)]
@@ -37,6 +40,8 @@ pub(super) struct Stats {
     routes: HashMap<String, Arc<RouteStats>>,
     services: HashMap<String, Arc<ServiceStats>>,
     namespaces: HashMap<String, Arc<Usage>>,
+    /// By route. They are not reported, because a question is no request of a client.
+    gates: HashMap<String, (Arc<RouteStats>, Arc<ServiceStats>)>,
 }
 
 impl Stats {
@@ -52,6 +57,13 @@ impl Stats {
             .entry(key.to_owned())
             .or_insert_with(|| old.services.get(key).cloned().unwrap_or_else(new))
             .clone()
+    }
+
+    /// The state for the forward authentication of a route. Its questions count for the route's namespace.
+    pub fn gate(&mut self, old: &Self, id: &str, owner: &ServiceStats) -> (Arc<RouteStats>, Arc<ServiceStats>) {
+        let service = || Arc::new(ServiceStats { namespace: owner.namespace.clone(), ..ServiceStats::default() });
+        let known = || old.gates.get(id).cloned().unwrap_or_else(|| (Arc::default(), service()));
+        self.gates.entry(id.to_owned()).or_insert_with(known).clone()
     }
 
     pub fn report(&self, totals: &Totals, started: Instant) -> Counters {
@@ -124,6 +136,8 @@ pub(super) struct ServiceStats {
     load: Mutex<Load>,
     /// Oldest first.
     revisions: Mutex<Vec<(String, Arc<RevisionStats>)>>,
+    /// The start of the current period, and the number of its failed requests.
+    complaints: Mutex<Option<(Instant, u64)>>,
 }
 
 #[derive(Default)]
@@ -166,6 +180,15 @@ impl ServiceStats {
         let revision = Arc::<RevisionStats>::default();
         revisions.push((name.to_owned(), revision.clone()));
         revision
+    }
+
+    /// Counts a failed request. If the log has room for it, returns the number of earlier ones that the log lacks.
+    pub fn complain(&self, now: Instant) -> Option<u64> {
+        let mut complaints = lock(&self.complaints);
+        let ended = complaints.take_if(|(start, _)| now - *start >= COMPLAINT_PERIOD);
+        let (_, count) = complaints.get_or_insert((now, 0));
+        *count += 1;
+        (*count <= MAX_COMPLAINTS).then(|| ended.map_or(0, |(_, count)| count.saturating_sub(MAX_COMPLAINTS)))
     }
 
     /// Reports that a held request needs a task, unless another one has just done that.

@@ -12,7 +12,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::TICK;
 use super::backend::Backend;
 use super::client::Wire;
+use super::download::Endless;
 use super::link::Link;
+use super::pipe::Pipe;
 use super::stats::Open;
 
 /// The buffer of each direction.
@@ -20,15 +22,17 @@ const BUFFER: usize = 8 << 10;
 
 pub(super) struct Tunnel {
     pub link: Link,
+    pub pipe: Pipe,
     pub backend: Arc<Backend>,
     /// What the task has sent with its response.
     pub unused: Bytes,
     pub idle_timeout: Option<Duration>,
+    pub endless: Endless,
     pub _open: Open,
 }
 
 impl Tunnel {
-    /// Copies both directions until the task closes, either side fails, or the silence is too long.
+    /// Copies both directions until the task closes, either side fails, the silence is too long, or the task must stop.
     pub async fn run(mut self, wire: Wire) {
         let stall = wire.0.worker.proxy.limits.stall;
         let moved = Cell::new(Instant::now());
@@ -36,16 +40,17 @@ impl Tunnel {
         // The copy releases hyper's buffer.
         let unused = std::mem::take(&mut self.unused).to_vec();
         let up = async {
-            copy(wire.clone(), self.link.clone(), &moved, stall).await?;
-            self.link.clone().shutdown().await?;
+            copy(wire.clone(), self.pipe.clone(), &moved, stall).await?;
+            self.pipe.clone().shutdown().await?;
             // The task may still answer, but the client may be gone.
             idle_timeout.set(Some(self.idle_timeout.map_or(stall, |limit| limit.min(stall))));
             std::future::pending::<io::Result<()>>().await
         };
-        let down = copy(unused.as_slice().chain(self.link.clone()), wire.clone(), &moved, stall);
+        let down = copy(unused.as_slice().chain(self.pipe.clone()), wire.clone(), &moved, stall);
         let silence = async {
             while idle_timeout.get().is_none_or(|limit| moved.get().elapsed() < limit)
                 && !self.link.is_dead(&self.backend)
+                && !self.endless.must_end(&wire.0.worker, &self.backend)
             {
                 sleep(TICK).await;
             }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::Instant;
 
+use super::http2::Received;
 use super::response::Refusal;
 
 /// The largest body that can be sent again.
@@ -18,8 +19,37 @@ const MAX_KEPT: usize = 64 << 10;
 #[derive(Clone)]
 pub(super) struct Upload(Option<Rc<RefCell<State>>>);
 
+/// A body as the server of its protocol delivers it.
+pub(super) enum Source {
+    Http1(Incoming),
+    Http2(Received),
+}
+
+impl Source {
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Http1(body) => body.is_end_stream(),
+            Self::Http2(body) => body.is_end_stream(),
+        }
+    }
+
+    fn length(&self) -> Option<u64> {
+        match self {
+            Self::Http1(body) => body.size_hint().exact(),
+            Self::Http2(body) => body.length,
+        }
+    }
+
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Refusal>>> {
+        match self {
+            Self::Http1(body) => Pin::new(body).poll_frame(cx).map_err(|_| Refusal::BAD_BODY),
+            Self::Http2(body) => body.poll_frame(cx),
+        }
+    }
+}
+
 struct State {
-    body: Incoming,
+    body: Source,
     length: Option<u64>,
     /// The bytes that the route still allows.
     allowance: u64,
@@ -34,10 +64,12 @@ struct State {
 }
 
 impl Upload {
-    pub fn new(body: Incoming) -> Self {
+    pub const NONE: Self = Self(None);
+
+    pub fn new(body: Source) -> Self {
         Self((!body.is_end_stream()).then(|| {
             Rc::new(RefCell::new(State {
-                length: body.size_hint().exact(),
+                length: body.length(),
                 body,
                 allowance: u64::MAX,
                 kept: Some(Vec::new()),
@@ -114,12 +146,12 @@ pub(super) struct Reader {
 
 impl State {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Refusal>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let polled = self.body.poll_frame(cx);
         if polled.is_ready() || !self.is_waiting {
             self.moved = Instant::now();
         }
         self.is_waiting = polled.is_pending();
-        let frame = std::task::ready!(polled).map(|frame| self.accept(frame.map_err(|_| Refusal::BAD_BODY)?));
+        let frame = std::task::ready!(polled).map(|frame| self.accept(frame?));
         match &frame {
             Some(Ok(frame)) => self.is_read = frame.is_trailers() || self.body.is_end_stream(),
             Some(Err(refusal)) => self.failure = Some(*refusal),

@@ -13,7 +13,7 @@ async fn bad_requests_get_their_status_and_reach_no_task() {
         ("nonsense\r\n\r\n".into(), 400),
         ("GET / HTTP/1.1\r\n\r\n".into(), 400),
         ("GET http://b.test/ HTTP/1.1\r\nHost: a.test\r\n\r\n".into(), 400),
-        ("OPTIONS * HTTP/1.1\r\nHost: a.test\r\n\r\n".into(), 400),
+        ("GET * HTTP/1.1\r\nHost: a.test\r\n\r\n".into(), 400),
         ("CONNECT a.test:80 HTTP/1.1\r\nHost: a.test:80\r\n\r\n".into(), 405),
         (get("b.test@a.test"), 400),
         (get("a.test:x"), 400),

@@ -1,9 +1,12 @@
 //! Tests with real sockets on loopback. This file has the proxy, the clients and the backends that they share.
 
+mod caddy;
 mod failures;
 mod limits;
+mod options;
 mod routing;
 mod streams;
+mod tolerance;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
