@@ -155,8 +155,8 @@ fn check(head: &mut Parts, upload: &Upload) -> Result<(), Refusal> {
     let mut codings = headers::elements(&head.headers, header::TRANSFER_ENCODING);
     let has_other_coding = codings.nth(1).is_some();
     let has_bad_length = upload.length().is_none() && head.headers.contains_key(header::CONTENT_LENGTH);
-    let expects_more =
-        headers::elements(&head.headers, header::EXPECT).any(|e| !e.eq_ignore_ascii_case(b"100-continue"));
+    let is_unknown = |expectation: &[u8]| !expectation.is_empty() && !expectation.eq_ignore_ascii_case(b"100-continue");
+    let expects_more = headers::elements(&head.headers, header::EXPECT).any(is_unknown);
     let has_path = head.uri.path().starts_with('/') || (head.method == Method::OPTIONS && head.uri.path() == "*");
     let problems = [
         (head.method == Method::CONNECT, Refusal::CONNECT),
@@ -174,12 +174,19 @@ fn authority(head: &Parts) -> Result<HeaderValue, Refusal> {
     let mut hosts = head.headers.get_all(header::HOST).iter();
     match (head.uri.authority().map(|authority| authority.as_str()), hosts.next(), hosts.next()) {
         (None, Some(host), None) => Ok(host.clone()),
-        (Some(authority), Some(host), None) if host.as_bytes().eq_ignore_ascii_case(authority.as_bytes()) => {
+        (Some(authority), Some(host), None) if is_same_authority(authority.as_bytes(), host.as_bytes()) => {
             Ok(host.clone())
         }
         (Some(authority), None, _) => HeaderValue::from_str(authority).map_err(|_| Refusal::BAD_HOST),
         _ => Err(Refusal::BAD_HOST),
     }
+}
+
+/// A default port makes no difference.
+fn is_same_authority(one: &[u8], other: &[u8]) -> bool {
+    let [one, other] =
+        [one, other].map(|text| text.strip_suffix(b":80").or(text.strip_suffix(b":443")).unwrap_or(text));
+    one.eq_ignore_ascii_case(other)
 }
 
 /// The name in a valid authority, in lower case and without a final dot.

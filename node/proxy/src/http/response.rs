@@ -209,7 +209,7 @@ impl Record {
         if self.status.is_none() {
             self.count(response.status().as_u16());
         }
-        response.map(|content| Outgoing { content, record: self })
+        response.map(|content| Outgoing { content, record: self, failure: None })
     }
 
     /// Keeps the request out of the counters and the log.
@@ -248,6 +248,8 @@ impl Drop for Record {
 pub(super) struct Outgoing {
     content: Content,
     record: Record,
+    /// The error that ends the body at the next call.
+    failure: Option<Refusal>,
 }
 
 impl Outgoing {
@@ -261,11 +263,20 @@ impl Body for Outgoing {
     type Error = Refusal;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Refusal>>> {
+        if let Some(failure) = self.failure {
+            return Poll::Ready(Some(Err(failure)));
+        }
         let frame = match &mut self.content {
             Content::Fixed(text) => Poll::Ready((!text.is_empty()).then(|| Ok(Frame::data(std::mem::take(text))))),
             Content::Task(download) => download.poll_frame(cx),
             Content::Compressed(gzip) => gzip.poll_frame(cx),
         };
+        // An error discards the unsent part of the response, so the server gets one turn to send it.
+        if let Poll::Ready(Some(Err(failure))) = frame {
+            self.failure = Some(failure);
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         if let (Some(line), Poll::Ready(Some(Ok(frame)))) = (&mut self.record.line, &frame) {
             line.bytes += frame.data_ref().map_or(0, Bytes::len) as u64;
         }

@@ -51,7 +51,8 @@ const PATHS: [&str; 16] = [
 const QUERIES: [&str; 11] =
     ["", "", "?", "?a=b&a=c", "?up{job=\"a\"}>1", "?<a>`", "?%zz%", "?a;b", "??/../", "?\u{c3}\u{a9}", "?\u{e9}"];
 const HOSTS: [&str; 3] = ["a.test", "A.Test", "a.test:8080"];
-const REQUEST_HEADERS: [&str; 11] = [
+const REQUEST_HEADERS: [&str; 12] = [
+    "Expect:\r\n",
     "",
     "X-A:\r\n",
     "X-A: 1\r\nX-A: 2\r\n",
@@ -171,9 +172,10 @@ fn differences() -> Vec<(&'static str, Case, [u16; 2])> {
         ("`%00`", Case::asking(get("a.test/%00")), [400, 200]),
         ("more than 100 headers", with(&"X-A: a\r\n".repeat(101)), [431, 200]),
         ("target of more than 16 KiB", Case::asking(get(&format!("a.test/{}", "a".repeat(17 << 10)))), [414, 200]),
+        ("unknown version", Case::asking(get("a.test").replace("1.1", "1.2")), [400, 200]),
         ("more than 1,000 headers", header(&["A: b"; 1_001].join("\r\n")), [502, 200]),
         ("HTTP/1.0 with `Transfer-Encoding`", Case::answering(&format!("HTTP/1.0 200 OK\r\n{chunked}")), [502, 200]),
-        ("several spaces", Case::answering(&OK.replacen(' ', "  ", 1)), [502, 200]),
+        ("malformed status line", Case::answering(&OK.replacen(' ', "  ", 1)), [502, 200]),
         ("line that is no header", header("nonsense"), [200, 502]),
     ]
 }

@@ -56,6 +56,25 @@ async fn an_http2_client_gets_early_hints_and_the_signal_to_continue() {
 }
 
 #[tokio::test(flavor = "local")]
+async fn a_client_gets_the_start_of_a_response_that_breaks_off() {
+    let crashing = listen(|mut peer| async move {
+        peer.read().await;
+        peer.write("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n").await;
+    });
+    let front = Front::new([route("a.test", &[crashing])]);
+    assert!(front.send(get("a.test")).await.rest().await.ends_with("\r\n\r\n2\r\nok\r\n"));
+}
+
+#[tokio::test(flavor = "local")]
+async fn a_default_port_in_the_target_agrees_with_a_host_without_one() {
+    let front = Front::new([route("a.test", &[echo("app")])]);
+    for (port, status) in [(80, 200), (81, 400)] {
+        let request = format!("GET http://a.test:{port}/ HTTP/1.1\r\nHost: a.test\r\n\r\n");
+        assert_eq!(front.ask(request).await.status(), status);
+    }
+}
+
+#[tokio::test(flavor = "local")]
 async fn a_paused_download_ends_alone() {
     let endless = listen(|mut peer| async move {
         peer.read().await;
