@@ -37,7 +37,7 @@ pub(super) struct Client {
     /// The rest of the connection's life, after a 101 response.
     pub tunnel: Cell<Option<Box<Tunnel>>>,
     /// The open requests of HTTP/2 whose body has proved to be large.
-    pub large_uploads: Cell<u32>,
+    pub large_uploads: Rc<Cell<u32>>,
     /// Whether the client has read from a full socket since the last check.
     has_read: Cell<bool>,
     stream: RefCell<Box<dyn Stream>>,
@@ -70,7 +70,7 @@ pub(super) async fn serve(worker: Rc<Worker>, stream: Box<dyn Stream>, accepted:
         address,
         address_text: headers::value(address.to_string()),
         tunnel: Cell::default(),
-        large_uploads: Cell::default(),
+        large_uploads: Rc::default(),
         has_read: Cell::default(),
         stream: RefCell::new(stream),
         unused: RefCell::default(),

@@ -3,6 +3,7 @@
 //! It uses `h2` without hyper, which can neither end one stalled stream, nor send Early Hints, nor bound the number of
 //! large windows.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -99,7 +100,8 @@ async fn answer(mut record: Record, request: Request<RecvStream>, mut reply: Sen
         !request.body().is_end_stream() && headers::lists(request.headers(), header::EXPECT, "100-continue");
     let hints = (request.method() == Method::GET).then(Hints::default);
     record.hints.clone_from(&hints);
-    let request = request.map(|stream| Source::Http2(Received { stream, length, taken: 0, client: client.clone() }));
+    let large_uploads = client.large_uploads.clone();
+    let request = request.map(|stream| Source::Http2(Received { stream, length, taken: 0, large_uploads }));
     let mut handling = Box::pin(request::handle(record, request));
     let response = poll_fn(move |cx| {
         let polled = handling.as_mut().poll(cx);
@@ -185,7 +187,8 @@ pub(super) struct Received {
     /// The stated length, which `h2` enforces.
     pub length: Option<u64>,
     taken: usize,
-    client: Rc<Client>,
+    /// A backend's connection may keep the body for a long time, so the body must not keep the client's socket open.
+    large_uploads: Rc<Cell<u32>>,
 }
 
 impl Received {
@@ -205,13 +208,13 @@ impl Received {
         let _ = self.stream.flow_control().release_capacity(length);
         if self.taken < LARGE_UPLOAD {
             self.taken += length;
-            self.client.large_uploads.update(|count| count + u32::from(self.taken >= LARGE_UPLOAD));
+            self.large_uploads.update(|count| count + u32::from(self.taken >= LARGE_UPLOAD));
         }
     }
 }
 
 impl Drop for Received {
     fn drop(&mut self) {
-        self.client.large_uploads.update(|count| count - u32::from(self.taken >= LARGE_UPLOAD));
+        self.large_uploads.update(|count| count - u32::from(self.taken >= LARGE_UPLOAD));
     }
 }
