@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::{ClientRequest, Request};
-use rialto_protocol::model::ServiceSpec;
 use rialto_protocol::model::namespace::Namespace;
 use rialto_protocol::model::policy::Policy;
 use rialto_protocol::model::route::{AUTO, Route, RouteRefusal, RouteSettingsChange};
-use rialto_protocol::view::RouteEntry;
+use rialto_protocol::model::{ServiceSpec, TaskSpec};
+use rialto_protocol::view::{RouteBackend, RouteEntry};
 
 use crate::injected_bug::InjectedBug;
 use crate::invariants::settles::look;
@@ -64,6 +64,17 @@ pub fn routed(replicas: u32, port: u16, addresses: &[(&str, &str)]) -> ServiceSp
     service
 }
 
+/// Adds fields in JSON to each route of a service.
+pub fn with_route_keys(mut service: ServiceSpec, fields: &str) -> ServiceSpec {
+    let mut options = service.options().clone();
+    for route in &mut options.routes {
+        let stated = serde_json::json!(route).to_string();
+        *route = serde_json::from_str(&format!("{{{fields},{}", &stated[1..])).expect("the fields of a route");
+    }
+    service.set_options(options);
+    service
+}
+
 impl World {
     /// Runs the phase on a settled cluster, if the seed has it.
     pub(crate) fn exercise_routes(&mut self, seed: u64) {
@@ -108,6 +119,12 @@ fn step(phase: &mut Phase<'_, ()>) {
         0..12 => {
             let address = (HOSTS[rng.below(HOSTS.len() as u64) as usize], ["/", "/api"][rng.below(2) as usize]);
             let mut main = routed(rng.between(1, 2) as u32, 8_000 + rng.below(2) as u16, &[address]);
+            if rng.chance(0.3) {
+                main = with_route_keys(
+                    main,
+                    &format!(r#""forward_auth":{{"app":"{}","service":"main","port":9000,"path":"/"}}"#, APPS[0]),
+                );
+            }
             main.environment.insert("REVISION".into(), rng.below(2).to_string());
             AppEdit::Deploy(app_of(main))
         }
@@ -135,7 +152,7 @@ fn step(phase: &mut Phase<'_, ()>) {
 /// A peer's routes without what depends on its location.
 fn common_routes(world: &World, at: usize) -> Option<Vec<RouteEntry>> {
     let mut routes = look(world, at)?.routes();
-    for backend in routes.iter_mut().flat_map(|entry| &mut entry.backends) {
+    for backend in routes.iter_mut().flat_map(|entry| entry.backends.iter_mut().chain(&mut entry.auth_backends)) {
         backend.round_trip_ms = 0;
         if world.spans_sites() {
             backend.weight = 0;
@@ -161,10 +178,16 @@ fn fault(world: &World, machines: &[usize]) -> Option<String> {
             return Some(format!("{host}{} leads to both {other} and {app}", route.path));
         }
         let containers = world.machines.iter().flat_map(|machine| machine.executor.live.values());
-        let mut reached = containers.filter(|one| {
-            entry.backends.iter().any(|backend| one.spec.address.is_some_and(|address| backend.address.ip() == address))
+        let is_among = |backends: &[RouteBackend], task: &TaskSpec| {
+            backends.iter().any(|backend| task.address.is_some_and(|address| backend.address.ip() == address))
+        };
+        let asked = route.forward_auth.as_ref().and_then(|auth| auth.app.as_ref());
+        let mut strangers = containers.filter(|one| {
+            let of = &one.spec.task.app;
+            let is_asked = of.namespace == app.namespace && Some(&of.name) == asked;
+            is_among(&entry.backends, &one.spec) && of != app || is_among(&entry.auth_backends, &one.spec) && !is_asked
         });
-        if let Some(stranger) = reached.find(|one| one.spec.task.app != *app) {
+        if let Some(stranger) = strangers.next() {
             return Some(format!("a request for {host} of {app} can reach {}", stranger.spec.task));
         }
     }

@@ -22,7 +22,9 @@ pub async fn set(
     extract::Json(body): extract::Json<SecretBody>,
 ) -> Result<Json<Envelope<SecretSet>>, Problem> {
     let stored = stored_name(&api, &name)?;
-    let changed = api.secrets.put_as(api.caller.scope.clone(), stored, Some(value_of(&body)?)).await?;
+    let value = value_of(&body)?;
+    super::routing::passwords::check_secret(&api, &name, &value).await?;
+    let changed = api.secrets.put_as(api.caller.scope.clone(), stored, Some(value)).await?;
     api.answer_with(SecretSet { name, changed }).await
 }
 

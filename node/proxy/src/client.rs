@@ -29,7 +29,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::certificates::{Answer, Certificates};
-use crate::control::Command;
+use crate::control::{Command, MESSAGE_MAX};
 use crate::counters::Counters;
 use crate::lock;
 use crate::table::Table;
@@ -41,6 +41,8 @@ use totals::Totals;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The capacity of each channel of [`Events`]. Further events are dropped.
 const EVENTS_MAX: usize = 1_024;
+/// The size of the table that the namespaces share, in bytes.
+const TABLE_BUDGET: usize = 32 << 20;
 
 /// What [`Proxy`] needs to know about its machine.
 #[derive(Clone, Debug)]
@@ -118,6 +120,8 @@ struct Shared {
     table: watch::Sender<Option<Arc<Table>>>,
     certificates: watch::Sender<Option<Arc<Certificates>>>,
     status: watch::Sender<Status>,
+    /// Why the table lacks routes.
+    table_trouble: Mutex<Option<&'static str>>,
     totals: Mutex<Totals>,
     needs: mpsc::Sender<String>,
     questions: mpsc::Sender<Question>,
@@ -138,6 +142,7 @@ impl Proxy {
             table: watch::Sender::default(),
             certificates: watch::Sender::default(),
             status: watch::Sender::default(),
+            table_trouble: Mutex::default(),
             totals: Mutex::default(),
             needs: need,
             questions: ask,
@@ -155,7 +160,20 @@ impl Proxy {
 
     /// Replaces the table. The first route starts the process, and a table without routes ends it. An adopted process keeps
     /// its own table until the first call.
-    pub fn set_table(&self, table: Table) {
+    ///
+    /// The namespaces share a limit on the table's size. A table that no process could read changes only the tasks of the
+    /// last one.
+    pub fn set_table(&self, mut table: Table) {
+        let cut = table.fit(TABLE_BUDGET);
+        let mut trouble = (!cut.is_empty()).then_some("closes some hosts of the namespaces with the most routes");
+        if table.bytes() > MESSAGE_MAX / 2 {
+            trouble = Some("keeps its earlier routes, because the cluster has too many");
+            table = self.0.table.borrow().as_ref().map(|last| last.with_tasks_of(&table)).unwrap_or_default();
+        }
+        if std::mem::replace(&mut *lock(&self.0.table_trouble), trouble) != trouble {
+            trouble.inspect(|trouble| tracing::warn!(namespaces = ?cut, "the proxy {trouble}"));
+            self.0.changed.notify_one();
+        }
         self.set(&self.0.table, table);
     }
 

@@ -18,10 +18,10 @@ use crate::certificates::{Answer, Certificates};
 use crate::counters::Counters;
 use crate::table::Table;
 
-/// The newest version of this protocol.
-pub(crate) const VERSION: u32 = 1;
+/// The newest version of this protocol. Version 2 adds shared users and forward authentication to the table.
+pub(crate) const VERSION: u32 = 2;
 /// The longest message, in bytes.
-const MESSAGE_MAX: usize = 256 << 20;
+pub(crate) const MESSAGE_MAX: usize = 256 << 20;
 
 /// A message from the daemon. The process performs them in order.
 #[derive(Debug, Serialize, Deserialize)]

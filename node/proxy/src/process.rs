@@ -6,6 +6,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `acceptor` | Limits the connections, and distributes them among the workers |
+//! | `balancer` | The PROXY protocol |
 //! | `tls` | Certificates and handshakes |
 //! | `challenges` | Finds the answers to ACME challenges |
 //! | `expiry` | Withdraws the backends when no daemon confirms them |
@@ -14,6 +15,7 @@
 
 mod acceptor;
 mod access_log;
+mod balancer;
 mod challenges;
 mod expiry;
 mod outbox;

@@ -3,16 +3,13 @@
 //! The daemon and the proxy may be of different versions. Every field therefore has a default, unknown fields are
 //! ignored, and no field is an enum.
 
+mod shares;
+mod users;
+
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
-
-/// The starts of the hashes that `htpasswd` writes.
-const HASHES: [&str; 7] = ["$apr1$", "$2a$", "$2b$", "$2y$", "$5$", "$6$", "{SHA}"];
 
 /// Everything that the proxy needs to answer a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +24,8 @@ pub struct Table {
     pub cluster: Vec<String>,
     /// Whether each request gets a line in the access log.
     pub access_log: bool,
+    /// The lists of users that routes share, by [`Auth::key`].
+    pub users: BTreeMap<String, Auth>,
 }
 
 /// A host name and a path prefix, and what happens to their requests.
@@ -84,6 +83,8 @@ pub struct Route {
     /// The backends' port that gets the host's TLS connections unopened. Plain HTTP, with its ACME challenges, goes to
     /// the port in `backends`.
     pub passthrough_port: Option<u16>,
+    /// Whether those connections begin with a header of the PROXY protocol.
+    pub passthrough_proxy_protocol: bool,
 }
 
 /// A service that gets the headers of each request first. A status from 200 to 299 admits the request, and any other
@@ -120,21 +121,8 @@ pub struct Redirect {
 pub struct Auth {
     /// The SHA-256 digest of each `user:password`, in Base64.
     pub digests: Vec<String>,
-}
-
-impl Auth {
-    /// Reads the lines `user:password` of a secret. It skips comments, and lines without a user or a password. It also
-    /// skips the lines of `htpasswd`, whose hashes would otherwise become passwords.
-    pub fn from_secret(secret: &[u8]) -> Self {
-        let lines = secret.split(|&byte| byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
-        let users = lines.filter(|line| {
-            let colon = line.iter().position(|&byte| byte == b':');
-            let is_hash = |password: &[u8]| HASHES.iter().any(|start| password.starts_with(start.as_bytes()));
-            let is_user = |colon: usize| colon > 0 && colon + 1 < line.len() && !is_hash(&line[colon + 1..]);
-            !line.starts_with(b"#") && colon.is_some_and(is_user)
-        });
-        Self { digests: users.map(|line| STANDARD.encode(Sha256::digest(line))).collect() }
-    }
+    /// The entry of [`Table::users`] that replaces `digests`.
+    pub shared: Option<String>,
 }
 
 impl std::fmt::Debug for Auth {
@@ -159,12 +147,14 @@ pub struct Backend {
     pub weight: u32,
     /// The time after which a machine that acknowledges no packet counts as dead. The default is 500 ms.
     pub timeout_ms: u64,
+    /// The address from which the proxy connects. By default the kernel chooses it.
+    pub source: Option<Ipv4Addr>,
 }
 
 impl Backend {
     /// A backend with the default weight and timeout.
     pub fn new(address: SocketAddr) -> Self {
-        Self { address, task: String::new(), revision: String::new(), weight: 1, timeout_ms: 500 }
+        Self { address, task: String::new(), revision: String::new(), weight: 1, timeout_ms: 500, source: None }
     }
 }
 

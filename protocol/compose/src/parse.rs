@@ -296,7 +296,7 @@ impl<'a> Reader<'a> {
         if self.problems.is_empty() {
             super::local_volumes::hold(self, &mut spec);
         }
-        if let Some((name, message)) = spec.repeated_route() {
+        if let Some((name, message)) = spec.repeated_route().or_else(|| spec.missing_auth_service()) {
             self.error(place, &format!("services.{name}.x-rialto.routes"), message);
         }
         let secrets = secrets::needed(std::mem::take(&mut self.to_set), &spec);

@@ -1,14 +1,17 @@
 //! Parses `x-rialto.routes`, and translates Uncloud's `x-ports` in a note.
 
+use std::collections::BTreeMap;
+
 use super::container::switch;
 use super::extension::duration;
 use super::keys;
 use super::parse::{Reader, join};
 use super::protection::{scalar, secret};
 use super::quantity::{self, shown};
-use super::tree::{Node, Value};
+use super::tree::{Entry, Node, Value};
 use crate::model::ServiceSpec;
-use crate::model::route::{AUTO, RANGES_MAX, ROUTES_MAX, Redirect, Route};
+use crate::model::route::{AUTO, ForwardAuth, Passthrough, RANGES_MAX, ROUTES_MAX, Redirect, Route};
+use crate::model::route_forwarding::header_name;
 use crate::model::route_names::{self, address_range, path_prefix};
 
 /// Parses a service's routes. The other keys of the service must have been parsed.
@@ -45,18 +48,21 @@ fn route(reader: &mut Reader, node: Node, path: &str) -> Option<Route> {
     if !has_host {
         reader.error(place, path, "host is required; use a name such as shop.example.com, or auto");
     }
-    let port = |text: &str| text.parse::<u16>().map_err(|_| format!("invalid port '{}'", shown(text)));
-    let is_h2c = |text: &str| match text {
-        "http" | "h2c" => Ok(text == "h2c"),
-        other => Err(format!("unsupported protocol '{}'; use http, or h2c for HTTP/2 without TLS", shown(other))),
-    };
+    let protocol = scalar(reader, level, path, "protocol", |text| match text {
+        "http" | "h2c" | "https" => Ok(text.to_string()),
+        other => {
+            Err(format!("unsupported protocol '{}'; use http, https, or h2c for HTTP/2 without TLS", shown(other)))
+        }
+    });
+    let has_passthrough = level.contains_key("passthrough");
     let (name, prefix) = (scalar(reader, level, path, "host", host), scalar(reader, level, path, "path", path_prefix));
     let (is_named, secrets) = (name.is_some() && prefix.is_some() == has_path, reader.secrets.clone());
     let route = build!(Route {
         host: name.unwrap_or_default(),
         path: prefix.unwrap_or_else(|| "/".into()),
         port: scalar(reader, level, path, "port", port),
-        h2c: scalar(reader, level, path, "protocol", is_h2c).unwrap_or(false),
+        h2c: protocol.as_deref() == Some("h2c"),
+        https: protocol.as_deref() == Some("https"),
         strip_prefix: scalar(reader, level, path, "strip_prefix", switch).unwrap_or(false),
         plain_http: scalar(reader, level, path, "plain_http", switch).unwrap_or(false),
         redirect: level.remove("redirect").map(|one| redirect(reader, one.value, &join(path, "redirect"))),
@@ -66,8 +72,72 @@ fn route(reader: &mut Reader, node: Node, path: &str) -> Option<Route> {
         allow: level.remove("allow").map(|one| ranges(reader, one.value, &join(path, "allow"))).unwrap_or_default(),
         basic_auth: scalar(reader, level, path, "basic_auth", |name| secret(&secrets, name)),
         certificate: scalar(reader, level, path, "certificate", |name| secret(&secrets, name)),
+        sticky: scalar(reader, level, path, "sticky", switch).unwrap_or(false),
+        compress: scalar(reader, level, path, "compress", switch).unwrap_or(false),
+        request_headers: headers(reader, level.remove("request_headers"), path),
+        response_headers: headers(reader, level.remove("response_headers"), path),
+        forward_auth: level.remove("forward_auth").and_then(|one| forward_auth(
+            reader,
+            one.value,
+            &join(path, &one.key)
+        )),
+        passthrough: level.remove("passthrough").and_then(|one| passthrough(reader, one.value, &join(path, &one.key))),
     });
-    (is_named && route.port.is_some() == has_port).then_some(route)
+    (is_named && route.port.is_some() == has_port && route.passthrough.is_some() == has_passthrough).then_some(route)
+}
+
+fn port(text: &str) -> Result<u16, String> {
+    text.parse().map_err(|_| format!("invalid port '{}'", shown(text)))
+}
+
+/// Parses a mapping of headers. One without a value is to be removed, like one with an empty value.
+fn headers(reader: &mut Reader, entry: Option<Entry>, path: &str) -> BTreeMap<String, String> {
+    let mut headers = BTreeMap::new();
+    let Some(entry) = entry else { return headers };
+    let path = join(path, &entry.key);
+    for Entry { key, at, value } in reader.map(entry.value, &path).unwrap_or_default() {
+        let text = match value.value {
+            Value::Null => String::new(),
+            _ => reader.text(&value, &path).unwrap_or_default().trim().to_string(),
+        };
+        match header_name(&key) {
+            Ok(name) if headers.contains_key(&name) => reader.error(at, &path, format!("{name} is listed twice")),
+            Ok(name) => drop(headers.insert(name, text)),
+            Err(message) => reader.error(at, &path, message),
+        }
+    }
+    headers
+}
+
+fn forward_auth(reader: &mut Reader, node: Node, path: &str) -> Option<ForwardAuth> {
+    let place = node.place;
+    let level = &mut reader.level(node, path, &keys::FORWARD_AUTH)?;
+    if !level.contains_key("service") || !level.contains_key("port") {
+        reader.error(place, path, "service and port are required, as in {service: auth, port: 9000, path: /verify}");
+    }
+    let text = |text: &str| Ok(text.to_string());
+    let names = level.remove("headers").map(|one| reader.one_or_more(one.value, &join(path, "headers")));
+    Some(build!(ForwardAuth {
+        app: scalar(reader, level, path, "app", text),
+        path: scalar(reader, level, path, "path", text).unwrap_or_else(|| "/".into()),
+        headers: names.unwrap_or_default().iter().map(|name| name.to_ascii_lowercase()).collect(),
+        service: scalar(reader, level, path, "service", text)?,
+        port: scalar(reader, level, path, "port", port)?,
+    }))
+}
+
+fn passthrough(reader: &mut Reader, node: Node, path: &str) -> Option<Passthrough> {
+    let place = node.place;
+    let node = if node.scalar().is_some() { Node::mapping(place, [("port", node)]) } else { node };
+    let level = &mut reader.level(node, path, &keys::PASSTHROUGH)?;
+    if !level.contains_key("port") {
+        reader.error(place, path, "port is required, as in passthrough: 443");
+    }
+    let tls_port = |text: &str| port(text).map_err(|error| format!("{error}; name the port for TLS, such as 443"));
+    Some(build!(Passthrough {
+        proxy_protocol: scalar(reader, level, path, "proxy_protocol", switch).unwrap_or(false),
+        port: scalar(reader, level, path, "port", tls_port)?,
+    }))
 }
 
 fn redirect(reader: &mut Reader, node: Node, path: &str) -> Redirect {

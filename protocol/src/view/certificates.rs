@@ -64,7 +64,7 @@ impl<'a> View<'a> {
     /// The served hosts of all namespaces. The first route that names a secret decides for its whole host.
     pub(super) fn certified_hosts(&self) -> BTreeMap<String, Host<'a>> {
         let mut hosts: BTreeMap<String, Host<'a>> = BTreeMap::new();
-        for (name, app, route) in self.served_routes() {
+        for (name, app, route) in self.served_routes().into_iter().filter(|(.., route)| route.passthrough.is_none()) {
             let source = if is_private(&name) { CertificateSource::Authority } else { CertificateSource::Acme };
             let host = hosts.entry(name).or_insert(Host { app, source, is_plain: true });
             host.is_plain &= route.plain_http;

@@ -1,6 +1,6 @@
 //! Routes as users see them.
 
-use super::{RouteEntry, View};
+use super::{Availability, RouteEntry, View};
 use crate::api::{RouteRow, RouteTraffic};
 use crate::base::order::OrderBy;
 use crate::model::proxy::{HTTP_PORT, HTTPS_PORT};
@@ -32,6 +32,9 @@ impl View<'_> {
             let (state, reason) = match (&entry.refusal, &entry.route.redirect) {
                 (Some(refusal), _) => ("refused", Some(refusal.to_string())),
                 (None, Some(redirect)) => ("redirect", Some(format!("to {}", redirect.to))),
+                (None, None) if entry.route.forward_auth.is_some() && entry.auth_backends.is_empty() => {
+                    (Availability::Unhealthy.word(), Some("the service in forward_auth has no ready task".into()))
+                }
                 (None, None) => (entry.availability.word(), None),
             };
             let url = format!("{scheme}://{}{port}{}", entry.host, entry.route.path.trim_end_matches('/'));

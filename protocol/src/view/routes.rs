@@ -12,13 +12,16 @@ use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::app::NAMESPACE;
+use crate::model::network::stable_number;
 use crate::model::policy::HOST_NETWORK;
-use crate::model::route::{AUTO, Route, RouteRefusal, RouteSettings};
+use crate::model::route::{AUTO, ForwardAuth, Route, RouteRefusal, RouteSettings};
 use crate::model::{ClaimState, Health, Mode, ServiceSpec, Subnet};
 use crate::steward::array;
 
 /// The maximum number of warnings about routes in the cluster's status.
 const WARNINGS_MAX: usize = 5;
+/// The maximum number of tasks that one machine asks for the forward authentication of one route.
+const AUTH_BACKENDS_MAX: usize = 8;
 
 /// A route of a deployed service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +40,8 @@ pub struct RouteEntry {
     pub availability: Availability,
     /// The tasks that get the requests, in the order of their slots. A refused route and a redirect have none.
     pub backends: Vec<RouteBackend>,
+    /// Some ready tasks of the service in the route's `forward_auth`.
+    pub auth_backends: Vec<RouteBackend>,
 }
 
 /// Whether a routed service can answer.
@@ -108,6 +113,7 @@ impl<'a> View<'a> {
     /// The routes of one app.
     pub fn routes_of(&self, app: &AppId) -> Vec<RouteEntry> {
         let mut entries = Vec::new();
+        let mut asked: BTreeMap<_, Vec<RouteBackend>> = BTreeMap::new();
         let services = self.brain.state().routed_apps().get(app).into_iter().flat_map(|spec| &spec.services);
         for (name, service) in services.filter(|(_, service)| !service.options().routes.is_empty()) {
             let tasks = self.ready_tasks(app, name);
@@ -116,26 +122,59 @@ impl<'a> View<'a> {
             let weights = self.weights((app, name, service), &tasks);
             for route in &service.options().routes {
                 let (host, refusal) = self.route_verdict(app, name, route);
-                let backend = |(entry, address): &(&ClaimEntry, IpAddr)| {
-                    let claim = &entry.claim;
-                    let port = claim.listening_port(service.route_port_at(route, claim.revision)?)?;
-                    let address = SocketAddr::new(*address, port);
-                    Some(RouteBackend {
-                        address,
-                        claim: claim.id,
-                        machine: entry.owner,
-                        round_trip_ms: self.round_trip_ms(&entry.owner),
-                        revision: claim.revision,
-                        weight: weights.get(&claim.id).copied().unwrap_or(0),
-                    })
+                let backend = |task: &(&ClaimEntry, IpAddr)| {
+                    self.backend(task, service.route_port_at(route, task.0.claim.revision)?, &weights)
                 };
                 let is_forwarded = refusal.is_none() && route.redirect.is_none();
                 let backends = tasks.iter().filter(|_| is_forwarded).filter_map(backend).collect();
+                let auth_backends = route.forward_auth.as_ref().filter(|_| refusal.is_none()).map(|auth| {
+                    let found = asked.entry((&auth.app, &auth.service, auth.port));
+                    found.or_insert_with(|| self.auth_backends(app, auth).unwrap_or_default()).clone()
+                });
+                let auth_backends = auth_backends.unwrap_or_default();
                 let (app, service, route) = (app.clone(), name.clone(), route.clone());
-                entries.push(RouteEntry { app, service, host, route, refusal, availability, backends });
+                entries.push(RouteEntry { app, service, host, route, refusal, availability, backends, auth_backends });
             }
         }
         entries
+    }
+
+    fn backend(
+        &self,
+        (entry, address): &(&ClaimEntry, IpAddr),
+        port: u16,
+        weights: &BTreeMap<ClaimId, u32>,
+    ) -> Option<RouteBackend> {
+        Some(RouteBackend {
+            address: SocketAddr::new(*address, entry.claim.listening_port(port)?),
+            claim: entry.claim.id,
+            machine: entry.owner,
+            round_trip_ms: self.round_trip_ms(&entry.owner),
+            revision: entry.claim.revision,
+            weight: weights.get(&entry.claim.id).copied().unwrap_or(0),
+        })
+    }
+
+    /// The service that a route of `app` names in `forward_auth`, with its app.
+    fn auth_service(&self, app: &AppId, auth: &ForwardAuth) -> Option<(&'a AppId, &'a ServiceSpec)> {
+        let app = self.brain.state().app_named(&app.namespace, auth.app.as_ref().unwrap_or(&app.name))?;
+        Some((app, self.brain.documents().get(app)?.spec.services.get(&auth.service)?))
+    }
+
+    /// Each machine prefers other tasks, so that all of a large service get questions.
+    fn auth_backends(&self, app: &AppId, auth: &ForwardAuth) -> Option<Vec<RouteBackend>> {
+        let (app, service) = self.auth_service(app, auth)?;
+        let tasks = self.ready_tasks(app, &auth.service);
+        let weights = self.weights((app, &auth.service, service), &tasks);
+        let mut backends: Vec<_> = tasks.iter().filter_map(|task| self.backend(task, auth.port, &weights)).collect();
+        if backends.len() > AUTH_BACKENDS_MAX {
+            let first =
+                stable_number("forward authentication", self.brain.me().hex().as_bytes()) % backends.len() as u64;
+            backends.rotate_left(first as usize);
+            let (weighted, spare): (Vec<_>, Vec<_>) = backends.into_iter().partition(|backend| backend.weight > 0);
+            backends = weighted.into_iter().chain(spare).take(AUTH_BACKENDS_MAX).collect();
+        }
+        Some(backends)
     }
 
     /// The routes that are served, each with its host and its app. Unlike [`View::routes`], it looks at no task.
@@ -162,6 +201,8 @@ impl<'a> View<'a> {
                 .as_ref()
                 .filter(|secret| self.brain.index().secrets.get(&secret.stored(app)).is_none());
             let missing = missing.map(|secret| format!("its secret {} is not set", secret.of(&app.name)));
+            let absent = route.forward_auth.as_ref().filter(|auth| self.auth_service(app, auth).is_none());
+            let missing = missing.or(absent.map(|_| "the service in its forward_auth does not exist".into()));
             let (reason, path) = (refusal.map(|one| one.to_string()).or(missing)?, route.path.trim_end_matches('/'));
             Some(format!("the route {host}{path} of {}.{service}{place} is not served: {reason}", app.name))
         });

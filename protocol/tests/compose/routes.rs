@@ -4,6 +4,7 @@ use rialto_protocol::api::plan::{WordedPlan, plan};
 use rialto_protocol::api::spec_check;
 use rialto_protocol::compose::{self, AppFile, NoInputs, Options, Source};
 use rialto_protocol::model::AppSpec;
+use rialto_protocol::wire::features::required_protocol;
 use serde_json::json;
 
 fn file(keys: &str, routes: &str) -> String {
@@ -41,6 +42,27 @@ fn a_route_is_a_name_or_a_mapping_and_restarts_no_task() {
 }
 
 #[test]
+fn the_keys_for_real_apps_need_protocol_5() {
+    for (keys, expected) in [
+        ("port: 1, protocol: https, sticky: true", json!({"port": 1, "https": true, "sticky": true})),
+        ("port: 1, compress: true", json!({"port": 1, "compress": true})),
+        ("port: 1, request_headers: {X-A: 1, B: null}", json!({"port": 1, "request_headers": {"x-a": "1", "b": ""}})),
+        ("port: 1, response_headers: {Server: ''}", json!({"port": 1, "response_headers": {"server": ""}})),
+        (
+            "port: 1, forward_auth: {service: web, port: 2, headers: Remote-User}",
+            json!({"port": 1, "forward_auth": {"service": "web", "port": 2, "path": "/", "headers": ["remote-user"]}}),
+        ),
+        ("passthrough: 443", json!({"passthrough": {"port": 443}})),
+    ] {
+        let spec = parse("expose: [80, 443]", &format!("[{{host: a.test, {keys}}}]")).unwrap().spec;
+        let mut found = json!(spec.services["web"].options().routes[0]);
+        found.as_object_mut().unwrap().remove("host");
+        assert_eq!((found, spec_check::check(&spec)), (expected, Ok(())));
+        assert_eq!(required_protocol("shop", &spec).unwrap().protocol, 5, "{keys}");
+    }
+}
+
+#[test]
 fn the_port_may_be_omitted_if_the_service_names_one() {
     for keys in [
         "ports: ['8080:80', 53/udp], expose: [80]",
@@ -72,6 +94,19 @@ fn each_mistake_gets_one_error() {
         ("", "[{host: a.test, redirect: {to: /, status: 304}}]", "the status must be"),
         ("network_mode: none", "[{host: a.test, port: 80}]", "network_mode: none"),
         ("", "[{host: a.test, port: 80}], schedule: '@daily'", "a scheduled service"),
+        ("expose: [80]", "[{host: a.test, request_headers: {'a b': c}}]", "invalid header name"),
+        ("expose: [80]", "[{host: a.test, request_headers: {a: b, A: c}}]", "listed twice"),
+        ("expose: [80]", "[{host: a.test, request_headers: {Host: ''}}]", "cannot be removed"),
+        ("expose: [80]", "[{host: a.test, response_headers: {Content-Length: 1}}]", "only the proxy"),
+        ("expose: [80]", r#"[{host: a.test, response_headers: {a: "b\nc: d"}}]"#, "one line"),
+        ("expose: [80]", "[{host: a.test, forward_auth: {service: web}}]", "service and port are required"),
+        ("expose: [80]", "[{host: a.test, forward_auth: {service: sso, port: 1}}]", "needs the service"),
+        ("expose: [80]", "[{host: a.test, forward_auth: {service: web, port: 1, path: a}}]", "invalid path"),
+        ("", "[{host: a.test, passthrough: true}]", "name the port for TLS"),
+        ("", "[{host: a.test, passthrough: 443, basic_auth: users}]", "only the keys host, port and allow"),
+        ("", "[{host: a.test, passthrough: 443, path: /a}]", "only the keys host, port and allow"),
+        ("expose: [80]", "[{host: a.test, passthrough: 443}, a.test/admin]", "can have no other route"),
+        ("network_mode: host", "[{host: a.test, passthrough: 8443}]", "network_mode: host"),
     ] {
         let errors = parse(keys, routes).unwrap_err();
         assert!(errors.contains(expected) && errors.lines().count() == 1, "{routes}: {errors}");

@@ -10,7 +10,7 @@ use rialto_protocol::model::{AppSpec, Health, NetworkMode, PortSpec, RolloutComm
 use rialto_protocol::view::{Availability, RouteEntry};
 use rialto_sim::invariants::ROUTES;
 use rialto_sim::oracle::AppEdit;
-use rialto_sim::routes::{routed, run, run_without_owners, set_domains};
+use rialto_sim::routes::{routed, run, run_without_owners, set_domains, with_route_keys};
 use rialto_sim::test_cluster::{TestCluster, service};
 
 use super::disruption_budgets::{check_seeds, check_seeds_of_environment};
@@ -90,6 +90,50 @@ fn a_conflict_is_refused_without_naming_another_namespace() {
     assert_eq!(served(&cluster, 1), ["*.test/ west/rest"]);
     assert!(cluster.view(1).in_namespace("east").remarks().concat().contains("may not use a.test"));
     deploy(&mut cluster, "west/blog/www", at("a.test")).unwrap();
+}
+
+#[test]
+fn a_host_that_passes_through_has_one_route_and_no_certificate() {
+    let mut cluster = cluster();
+    let passing = |host: &str| with_route_keys(at(host), r#""passthrough":{"port":443}"#);
+    deploy(&mut cluster, "east/shop/web", routed(1, 80, &[("a.test", "/shop")])).unwrap();
+    assert!(deploy(&mut cluster, "east/own/web", passing("a.test")).unwrap_err().contains("passes through"));
+    deploy(&mut cluster, "east/own/web", passing("b.test")).unwrap();
+    let below = routed(1, 80, &[("b.test", "/admin")]);
+    assert!(deploy(&mut cluster, "east/blog/web", below).unwrap_err().contains("passes through"));
+    let rows = cluster.view(0).in_namespace("east").route_rows(None, None);
+    assert_eq!(Vec::from_iter(rows.iter().map(|(_, row)| row.certificate.is_some())), [true, false]);
+}
+
+#[test]
+fn forward_authentication_asks_some_tasks_of_its_own_namespace() {
+    let mut cluster = cluster();
+    let asking = r#""forward_auth":{"app":"sso","service":"gate","port":9000,"path":"/"}"#;
+    deploy(&mut cluster, "east/shop/web", with_route_keys(at("a.test"), asking)).unwrap();
+    deploy(&mut cluster, "west/sso/gate", service(1, 1)).unwrap();
+    cluster.run(3_000);
+    assert!(only_route(&cluster).auth_backends.is_empty());
+    assert!(cluster.view(0).in_namespace("east").remarks().concat().contains("forward_auth does not exist"));
+    deploy(&mut cluster, "east/sso/gate", service(10, 1)).unwrap();
+    cluster.run(5_000);
+    let asked = only_route(&cluster).auth_backends;
+    assert!(asked.len() == 8 && asked.iter().all(|task| task.address.port() == 9_000), "{asked:?}");
+    let machine = cluster.world.machines.iter().position(|machine| machine.id == asked[0].machine).unwrap();
+    assert_eq!(cluster.view(machine).routed_ports(&asked[0].claim), [9_000]);
+}
+
+#[test]
+fn the_headers_of_a_namespace_have_a_limit() {
+    let mut cluster = cluster();
+    let paths: Vec<String> = (0..30).map(|at| format!("/{at}")).collect();
+    let large = |host: &str| {
+        let addresses: Vec<_> = paths.iter().map(|path| (host, path.as_str())).collect();
+        with_route_keys(routed(0, 80, &addresses), &format!(r#""response_headers":{{"a":"{}"}}"#, "b".repeat(8_000)))
+    };
+    let mut refusals =
+        (0..9).filter_map(|at| deploy(&mut cluster, &format!("east/a{at}/web"), large(&format!("{at}.test"))).err());
+    assert!(refusals.next().unwrap().contains("MiB of headers") && refusals.next().is_none());
+    deploy(&mut cluster, "west/shop/web", large("shop.test")).unwrap();
 }
 
 #[test]

@@ -17,6 +17,7 @@ pub mod client;
 mod pebble;
 mod process;
 mod protocols;
+mod real_apps;
 mod sleep;
 mod under_load;
 

@@ -110,6 +110,7 @@ async fn deploy_services(
     api.check_images(&app, &spec, lookups).await?;
     let spec = api.with_architectures(&app, spec).await?;
     api.check_bind_mounts(&spec).await?;
+    crate::routing::passwords::check_app(&api, &app, &spec, &secrets).await?;
     let mut answer = admission::commit(api, change, app, spec, secrets, services).await?;
     answer.0.data.remarks.extend(remarks);
     Ok(answer)

@@ -2,4 +2,5 @@
 
 pub mod certificates;
 pub mod list;
+pub mod passwords;
 pub mod settings;

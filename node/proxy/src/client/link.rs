@@ -18,6 +18,7 @@ use super::{Question, Shared};
 use crate::control::{Channel, Command, Listener, Notice, VERSION};
 use crate::counters::Counters;
 use crate::lock;
+use crate::table::Table;
 
 const COMMANDS_MAX: usize = 1_024;
 
@@ -95,7 +96,7 @@ impl Process {
         };
         let is_outdated =
             version != VERSION || Program::at(&shared.settings.program).is_ok_and(|own| own.to_string() != program);
-        let session = AbortOnDropHandle::new(tokio::spawn(session.run(queued)));
+        let session = AbortOnDropHandle::new(tokio::spawn(session.run(queued, version)));
         Ok((Self { link, is_outdated, since: Instant::now(), session }, listeners))
     }
 }
@@ -116,16 +117,17 @@ impl Drop for Session {
 }
 
 impl Session {
-    async fn run(self, commands: mpsc::Receiver<(Command, Vec<Listener>)>) -> String {
+    async fn run(self, commands: mpsc::Receiver<(Command, Vec<Listener>)>, version: u32) -> String {
         tokio::select! {
             _ = self.read() => {}
-            _ = self.write(commands) => {}
+            _ = self.write(commands, version) => {}
             () = self.until_hung() => tracing::warn!(pid = self.link.child.pid, "the proxy does not respond; killing it"),
         }
         self.end().await
     }
 
-    async fn write(&self, mut commands: mpsc::Receiver<(Command, Vec<Listener>)>) -> io::Result<()> {
+    async fn write(&self, mut commands: mpsc::Receiver<(Command, Vec<Listener>)>, version: u32) -> io::Result<()> {
+        let readable = |table: Arc<Table>| if version < 2 { Arc::new(table.for_version_1()) } else { table };
         let (mut table, mut certificates) = (self.shared.table.subscribe(), self.shared.certificates.subscribe());
         table.mark_changed();
         certificates.mark_changed();
@@ -133,7 +135,7 @@ impl Session {
             let (command, listeners) = tokio::select! {
                 biased;
                 _ = certificates.changed() => (certificates.borrow_and_update().clone().map(Command::Certificates), vec![]),
-                _ = table.changed() => (table.borrow_and_update().clone().map(Command::Table), vec![]),
+                _ = table.changed() => (table.borrow_and_update().clone().map(readable).map(Command::Table), vec![]),
                 Some((command, listeners)) = commands.recv() => (Some(command), listeners),
             };
             if let Some(command) = command {

@@ -202,7 +202,8 @@ impl Supervisor {
     }
 
     fn publish(&self) {
-        let troubles: Vec<&str> = self.bind_troubles.iter().chain(&self.start_trouble).map(String::as_str).collect();
+        let troubles = self.bind_troubles.iter().chain(&self.start_trouble).map(String::as_str);
+        let troubles: Vec<&str> = troubles.chain(*lock(&self.shared.table_trouble)).collect();
         let status = Status {
             is_known: true,
             is_running: self.current.is_some() || !self.finishing.is_empty(),

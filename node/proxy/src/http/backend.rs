@@ -23,6 +23,7 @@ pub(super) struct Backend {
     pub ticket: Option<u64>,
     /// The silence after which the task's machine counts as dead.
     pub timeout: Duration,
+    pub source: Option<std::net::Ipv4Addr>,
 }
 
 impl Backend {

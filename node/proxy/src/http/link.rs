@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, ErrorKind, IoSlice};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -10,9 +10,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use nix::libc;
+use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 
 use super::backend::Backend;
 
@@ -36,13 +37,25 @@ struct Shared {
     is_h2: bool,
 }
 
+/// Opens a connection to a task, from the address `source` if the machine has it.
+pub(super) async fn dial(address: SocketAddr, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if let Some(source) = source {
+        // Otherwise all connections would share one range of ports, whatever their destination.
+        setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
+        let _ = socket.bind((source, 0).into());
+    }
+    let stream = socket.connect(address).await?;
+    stream.set_nodelay(true)?;
+    let socket = SockRef::from(&stream);
+    socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(WATCHED_PROBE_AFTER))?;
+    Ok(stream)
+}
+
 impl Link {
-    pub async fn connect(address: SocketAddr, is_h2: bool) -> io::Result<Self> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        let socket = SockRef::from(&stream);
-        socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
-        socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(WATCHED_PROBE_AFTER))?;
+    pub async fn connect(backend: &Backend, is_h2: bool) -> io::Result<Self> {
+        let stream = dial(backend.task.address, backend.source).await?;
         let (written, is_closed_in_order, is_watched) = Default::default();
         Ok(Self(Rc::new(Shared { stream: RefCell::new(stream), written, is_closed_in_order, is_watched, is_h2 })))
     }

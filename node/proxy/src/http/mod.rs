@@ -19,6 +19,7 @@ mod headers;
 mod hints;
 mod http2;
 mod link;
+mod passthrough;
 mod path;
 mod pipe;
 mod pool;
@@ -47,6 +48,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+pub use self::passthrough::Passage;
 use self::pool::Pools;
 use self::routes::Routes;
 use crate::counters::Counters;

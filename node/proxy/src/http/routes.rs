@@ -29,6 +29,8 @@ pub(super) struct Routes {
     hosts: HashMap<String, Vec<Arc<Route>>>,
     /// By address, name and [`Task::tls_host`].
     tasks: HashMap<(SocketAddr, String, Option<String>), Arc<Task>>,
+    /// The lists of users that routes share.
+    users: HashMap<String, Digests>,
     pub stats: Stats,
     pub trusted_proxies: Trusted,
     pub access_log: bool,
@@ -40,7 +42,7 @@ pub(super) struct Route {
     pub prefix: Vec<u8>,
     loose_prefix: Vec<u8>,
     allowed: Ranges,
-    digests: Vec<[u8; 32]>,
+    digests: Digests,
     pub backends: Backends,
     pub stats: Arc<RouteStats>,
     pub service: Arc<ServiceStats>,
@@ -51,6 +53,13 @@ pub(super) struct Route {
     pub gate: Option<Gate>,
     /// Whether this is the route of a [`Gate`]. It has the host and the path of the route that it guards.
     is_gate: bool,
+}
+
+/// The SHA-256 digests of `user:password`.
+type Digests = Arc<[[u8; 32]]>;
+
+fn digests(auth: &table::Auth) -> Digests {
+    auth.digests.iter().filter_map(|digest| STANDARD.decode(digest).ok()?.try_into().ok()).collect()
 }
 
 /// Addresses and CIDR ranges. An entry that is neither matches nothing.
@@ -99,6 +108,9 @@ impl Routes {
     pub fn replaced_by(&self, table: &Table) -> Self {
         let trusted_proxies = Trusted::new(table);
         let mut new = Self { trusted_proxies, access_log: table.access_log, ..Self::default() };
+        for (key, auth) in &table.users {
+            new.users.insert(key.clone(), self.users.get(key).cloned().unwrap_or_else(|| digests(auth)));
+        }
         for route in &table.routes {
             let compiled = new.compile(self, route.clone());
             new.hosts.entry(host_key(&route.host)).or_default().push(Arc::new(compiled));
@@ -138,7 +150,9 @@ impl Routes {
     ) -> Route {
         let tls_host = rules.backend_tls.then(|| rules.host.clone());
         let mut backends = Backends::default();
-        for table::Backend { address, task, revision, weight, timeout_ms } in std::mem::take(&mut rules.backends) {
+        for table::Backend { address, task, revision, weight, timeout_ms, source } in
+            std::mem::take(&mut rules.backends)
+        {
             let new = || Arc::new(Task::new(address, tls_host.clone()));
             let find = |key: &_| old.tasks.get(key).cloned().unwrap_or_else(new);
             backends.push(Backend {
@@ -147,14 +161,18 @@ impl Routes {
                 revision: service.revision(&revision),
                 weight: weight.into(),
                 timeout: Duration::from_millis(timeout_ms.clamp(20, 60_000)),
+                source,
             });
         }
-        let digests = rules.auth.iter().flat_map(|auth| &auth.digests);
+        let users = rules.auth.as_ref().and_then(|auth| match &auth.shared {
+            Some(key) => self.users.get(key).cloned(),
+            None => Some(digests(auth)),
+        });
         Route {
             prefix: path::prefix(&rules.path),
             loose_prefix: Loose::new(&rules.path).path,
             allowed: Ranges::new(&rules.allow),
-            digests: digests.filter_map(|digest| STANDARD.decode(digest).ok()?.try_into().ok()).collect(),
+            digests: users.unwrap_or_default(),
             backends,
             stats,
             service,
@@ -225,8 +243,12 @@ impl Route {
         !self.rules.allow.is_empty() || self.rules.auth.is_some()
     }
 
+    pub fn allows(&self, client: IpAddr) -> bool {
+        self.rules.allow.is_empty() || self.allowed.contains(client)
+    }
+
     fn admit(&self, client: IpAddr, headers: &HeaderMap) -> Result<(), Refusal> {
-        if !self.rules.allow.is_empty() && !self.allowed.contains(client) {
+        if !self.allows(client) {
             return Err(Refusal::FORBIDDEN);
         }
         match &self.rules.auth {

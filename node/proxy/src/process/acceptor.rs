@@ -14,8 +14,8 @@ use tokio::sync::mpsc;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::sleep;
 
-use super::ACCEPT_PAUSE;
-use super::tls::Tls;
+use super::tls::{Handshake, Tls};
+use super::{ACCEPT_PAUSE, balancer};
 use crate::control::Listener;
 use crate::http::{self, Accepted, Worker, share};
 use crate::lock;
@@ -57,6 +57,7 @@ struct Slot {
 struct Job {
     stream: TcpStream,
     client: SocketAddr,
+    is_trusted: bool,
     is_https: bool,
     https_port: Option<u16>,
     slot: Slot,
@@ -65,12 +66,17 @@ struct Job {
 impl Slot {
     /// A trusted proxy stands for many clients, so it may take every free slot.
     fn take(shared: &Arc<Mutex<Load>>, client: IpAddr, is_trusted: bool) -> Option<Self> {
+        Self::take_at(shared, client, is_trusted, None)
+    }
+
+    /// Without `worker`, the slot is at the one with the fewest connections.
+    fn take_at(shared: &Arc<Mutex<Load>>, client: IpAddr, is_trusted: bool, worker: Option<usize>) -> Option<Self> {
         let (client, mut load) = (share::client_of(client), lock(shared));
         let held = load.clients.get(&client).filter(|_| !is_trusted).copied().unwrap_or(0);
         if !share::has_room(held as u64, (load.max - load.workers.iter().sum::<usize>()) as u64) {
             return None;
         }
-        let worker = (0..load.workers.len()).min_by_key(|worker| load.workers[*worker])?;
+        let worker = worker.or_else(|| (0..load.workers.len()).min_by_key(|worker| load.workers[*worker]))?;
         load.workers[worker] += 1;
         *load.clients.entry(client).or_default() += 1;
         Some(Self { load: shared.clone(), worker, client })
@@ -130,12 +136,14 @@ impl Acceptor {
     fn accept_one(&self, listener: &Listener, https_port: Option<u16>) -> io::Result<()> {
         let (stream, client) = listener.socket.accept()?;
         let client = SocketAddr::new(client.ip().to_canonical(), client.port());
-        let Some(slot) = Slot::take(&self.load, client.ip(), self.proxy.trusts(client.ip())) else {
+        let is_trusted = self.proxy.trusts(client.ip());
+        let Some(slot) = Slot::take(&self.load, client.ip(), is_trusted) else {
             self.warn(format_args!("too many connections are open; refusing {}", client.ip()));
             return Ok(());
         };
         let worker = &self.workers[slot.worker];
-        if worker.send(Job { stream, client, is_https: listener.binding.is_https, https_port, slot }).is_err() {
+        let is_https = listener.binding.is_https;
+        if worker.send(Job { stream, client, is_trusted, is_https, https_port, slot }).is_err() {
             exit(1, "a worker thread has ended");
         }
         Ok(())
@@ -162,27 +170,65 @@ impl Acceptor {
 }
 
 async fn work(proxy: Arc<http::Proxy>, tls: Arc<Tls>, mut jobs: mpsc::UnboundedReceiver<Job>) {
-    let worker = Worker::new(proxy);
-    while let Some(Job { stream, client, is_https, https_port, slot }) = jobs.recv().await {
+    let worker = Worker::new(proxy.clone());
+    while let Some(Job { stream, client, is_trusted, is_https, https_port, slot }) = jobs.recv().await {
         let Ok(stream) = stream.set_nonblocking(true).and_then(|()| tokio::net::TcpStream::from_std(stream)) else {
             continue;
         };
-        let (worker, tls) = (Rc::clone(&worker), tls.clone());
+        let connection = Connection { stream, client, is_trusted, https_port, slot };
         if is_https {
-            spawn_local(async move {
-                let _slot = slot;
-                let Some(stream) = tls.accept(stream).await else { return };
-                let session = stream.get_ref().1;
-                let (server_name, is_h2) =
-                    (session.server_name().map(Into::into), session.alpn_protocol() == Some(b"h2"));
-                let tls = Some(http::Tls { server_name, is_h2 });
-                worker.serve(stream, Accepted { client, tls, https_port }).await;
-            });
+            spawn_local(connection.serve_https(Rc::clone(&worker), proxy.clone(), tls.clone()));
         } else {
-            spawn_local(async move {
-                let _slot = slot;
-                worker.serve(stream, Accepted { client, tls: None, https_port }).await;
-            });
+            spawn_local(connection.serve_http(Rc::clone(&worker), proxy.clone()));
+        }
+    }
+}
+
+/// A connection on its worker's thread.
+struct Connection {
+    stream: tokio::net::TcpStream,
+    client: SocketAddr,
+    is_trusted: bool,
+    https_port: Option<u16>,
+    slot: Slot,
+}
+
+impl Connection {
+    /// Lets a trusted balancer name the client, whose rights and limits then apply. `None` ends the connection.
+    async fn identify(&mut self, proxy: &http::Proxy) -> Option<()> {
+        if self.is_trusted
+            && let Some(client) = Box::pin(balancer::read_client(&mut self.stream)).await.ok()?
+        {
+            self.client = client;
+            self.is_trusted = proxy.trusts(client.ip());
+            self.slot = Slot::take_at(&self.slot.load, client.ip(), self.is_trusted, Some(self.slot.worker))?;
+        }
+        Some(())
+    }
+
+    async fn serve_http(mut self, worker: Rc<Worker>, proxy: Arc<http::Proxy>) -> Option<()> {
+        self.identify(&proxy).await?;
+        worker.serve(self.stream, Accepted { client: self.client, tls: None, https_port: self.https_port }).await;
+        Some(())
+    }
+
+    async fn serve_https(mut self, worker: Rc<Worker>, proxy: Arc<http::Proxy>, tls: Arc<Tls>) -> Option<()> {
+        self.identify(&proxy).await?;
+        let client = self.client;
+        match tls.accept(self.stream, self.is_trusted, &worker).await? {
+            Handshake::Done(stream) => {
+                let session = stream.get_ref().1;
+                let server_name = session.server_name().map(Into::into);
+                let tls = Some(http::Tls { server_name, is_h2: session.alpn_protocol() == Some(b"h2") });
+                worker.serve(stream, Accepted { client, tls, https_port: self.https_port }).await;
+                Some(())
+            }
+            Handshake::Unopened { passage, stream, mut hello } => {
+                if passage.names_client() {
+                    hello.splice(..0, balancer::header(client, stream.local_addr().ok()?));
+                }
+                Box::pin(passage.run(&worker, stream, client.ip(), hello)).await
+            }
         }
     }
 }

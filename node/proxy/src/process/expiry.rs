@@ -40,7 +40,10 @@ impl Expiry {
             tokio::time::sleep(life).await;
             tracing::warn!("the peer has been away for too long; answering 503 until it is back");
             let mut table = Table::clone(&table);
-            table.routes.iter_mut().for_each(|route| (route.backends, route.hold) = (Vec::new(), false));
+            for route in &mut table.routes {
+                (route.backends, route.hold) = (Vec::new(), false);
+                route.forward_auth.iter_mut().for_each(|auth| auth.backends.clear());
+            }
             apply(&table);
         })));
     }

@@ -9,20 +9,23 @@ use rustls::ServerConfig;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{Acceptor, ClientHello, ResolvesServerCert};
+use rustls::server::{Accepted, Acceptor, ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::LazyConfigAcceptor;
-use tokio_rustls::server::TlsStream;
+use tokio_rustls::server::{StartHandshake, TlsStream};
 
 use super::challenges::Challenges;
 use crate::certificates::{Certificate, Certificates};
+use crate::http::{Passage, Worker};
 use crate::lock;
 use crate::table::Table;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most bytes that one read of a client's first message takes, and the most of all reads.
+const READ_MAX: usize = 4 << 10;
+const HELLO_MAX: usize = 64 << 10;
 /// The protocol of a TLS-ALPN-01 validation (RFC 8737).
 const ACME: &[u8] = b"acme-tls/1";
 const NOT_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 23\r\n\
@@ -37,6 +40,8 @@ struct Known {
     routed: HashSet<String>,
     certificates: Arc<Certificates>,
     keys: HashMap<String, Arc<CertifiedKey>>,
+    /// The key of the first host that has one.
+    fallback: Option<Arc<CertifiedKey>>,
 }
 
 impl Names {
@@ -64,8 +69,9 @@ impl Names {
             };
             keys.extend(key.map(|key| (host.clone(), key)));
         }
+        let fallback = certificates.hosts.keys().find_map(|host| keys.get(host)).cloned();
         let mut known = lock(&self.0);
-        (known.certificates, known.keys) = (certificates, keys);
+        (known.certificates, known.keys, known.fallback) = (certificates, keys, fallback);
     }
 }
 
@@ -80,6 +86,16 @@ impl ResolvesServerCert for Names {
     }
 }
 
+/// The certificates for a trusted load balancer. Many send no name or one of their own, and accept any certificate.
+#[derive(Debug)]
+struct AnyName(Arc<Names>);
+
+impl ResolvesServerCert for AnyName {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.0.resolve(hello).or_else(|| lock(&self.0.0).fallback.clone())
+    }
+}
+
 /// `CertifiedKey::from_der` would reject the critical extension of a challenge's certificate.
 fn load(certificate: &Certificate) -> Result<Arc<CertifiedKey>, Box<dyn Error>> {
     let chain = CertificateDer::pem_slice_iter(certificate.chain.as_bytes()).collect::<Result<Vec<_>, _>>()?;
@@ -90,35 +106,45 @@ fn load(certificate: &Certificate) -> Result<Arc<CertifiedKey>, Box<dyn Error>> 
 
 pub(super) struct Tls {
     config: Arc<ServerConfig>,
+    for_balancers: Arc<ServerConfig>,
     challenges: Arc<Challenges>,
+}
+
+pub(super) enum Handshake {
+    Done(Box<TlsStream<TcpStream>>),
+    /// A task performs the handshake. `hello` has the bytes that the proxy has read.
+    Unopened {
+        passage: Passage,
+        stream: TcpStream,
+        hello: Vec<u8>,
+    },
 }
 
 impl Tls {
     pub fn new(names: Arc<Names>, challenges: Arc<Challenges>) -> Result<Self, rustls::Error> {
-        let mut config = config(names, &[b"h2", b"http/1.1", b"http/1.0"])?;
+        let mut config = config(names.clone(), &[b"h2", b"http/1.1", b"http/1.0"])?;
         config.ticketer = ring::Ticketer::new()?;
-        Ok(Self { config: Arc::new(config), challenges })
+        let mut for_balancers = config.clone();
+        for_balancers.cert_resolver = Arc::new(AnyName(names));
+        Ok(Self { config: Arc::new(config), for_balancers: Arc::new(for_balancers), challenges })
     }
 
-    /// Returns `None` if the connection has ended. A name without a certificate gets an alert.
-    pub async fn accept(&self, stream: TcpStream) -> Option<Box<TlsStream<TcpStream>>> {
+    /// Returns `None` if the connection has ended. A name without a certificate gets an alert, unless the client is trusted.
+    pub async fn accept(&self, stream: TcpStream, is_trusted: bool, worker: &Worker) -> Option<Handshake> {
         // An open connection does not keep the memory of a boxed future.
-        Box::pin(timeout(HANDSHAKE_TIMEOUT, self.handshake(stream))).await.ok()?
+        Box::pin(timeout(HANDSHAKE_TIMEOUT, self.handshake(stream, is_trusted, worker))).await.ok()?
     }
 
-    async fn handshake(&self, mut stream: TcpStream) -> Option<Box<TlsStream<TcpStream>>> {
-        let mut first = [0];
-        stream.peek(&mut first).await.ok()?;
-        if first[0].is_ascii_uppercase() {
-            stream.write_all(NOT_TLS).await.ok()?;
-            stream.shutdown().await.ok()?;
-            // Closing with unread data would reset the connection, and the client could lose the response.
-            let _ = tokio::io::copy(&mut stream.take(1 << 16), &mut tokio::io::sink()).await;
-            return None;
+    async fn handshake(&self, mut stream: TcpStream, is_trusted: bool, worker: &Worker) -> Option<Handshake> {
+        let (accepted, hello) = read_hello(&mut stream).await?;
+        if let Some(passage) = accepted.client_hello().server_name().and_then(|name| worker.passage(name)) {
+            return Some(Handshake::Unopened { passage, stream, hello });
         }
-        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await.ok()?;
+        drop(hello);
+        let start = StartHandshake::from_parts(accepted, stream);
         if !start.client_hello().alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ACME)) {
-            return start.into_stream(self.config.clone()).await.ok().map(Box::new);
+            let config = if is_trusted { &self.for_balancers } else { &self.config };
+            return start.into_stream(config.clone()).await.ok().map(|stream| Handshake::Done(Box::new(stream)));
         }
         let host = start.client_hello().server_name()?.to_owned();
         let key = self.challenges.certificate(&host).await.and_then(|certificate| load(&certificate).ok());
@@ -130,6 +156,41 @@ impl Tls {
         let _ = validated.shutdown().await;
         None
     }
+}
+
+/// Reads a client's first message. Returns it both parsed and as bytes.
+async fn read_hello(stream: &mut TcpStream) -> Option<(Accepted, Vec<u8>)> {
+    let mut acceptor = Acceptor::default();
+    let mut received = Vec::new();
+    let refusal = loop {
+        let known = received.len();
+        received.reserve(READ_MAX);
+        if (&mut *stream).take(READ_MAX as u64).read_buf(&mut received).await.ok()? == 0 {
+            return None;
+        }
+        if received[0].is_ascii_uppercase() {
+            break NOT_TLS.to_vec();
+        }
+        let mut fresh = &received[known..];
+        while !fresh.is_empty() {
+            acceptor.read_tls(&mut fresh).ok().filter(|count| *count > 0)?;
+        }
+        match acceptor.accept() {
+            Ok(Some(accepted)) => return Some((accepted, received)),
+            Ok(None) if received.len() > HELLO_MAX => return None,
+            Ok(None) => {}
+            Err((_, mut alert)) => {
+                let mut bytes = Vec::new();
+                alert.write_all(&mut bytes).ok()?;
+                break bytes;
+            }
+        }
+    };
+    stream.write_all(&refusal).await.ok()?;
+    stream.shutdown().await.ok()?;
+    // Closing with unread data would reset the connection, and the client could lose the response.
+    let _ = tokio::io::copy(&mut stream.take(1 << 16), &mut tokio::io::sink()).await;
+    None
 }
 
 fn config(resolver: Arc<dyn ResolvesServerCert>, protocols: &[&[u8]]) -> Result<ServerConfig, rustls::Error> {

@@ -86,7 +86,7 @@ pub fn check(spec: &AppSpec) -> Result<(), SpecFault> {
             return Err(SpecFault::new(at(".metadata.options.routes"), message));
         }
     }
-    if let Some((service, message)) = spec.repeated_route() {
+    if let Some((service, message)) = spec.repeated_route().or_else(|| spec.missing_auth_service()) {
         return Err(SpecFault::new(format!("spec.services.{service}.metadata.options.routes"), message));
     }
     if let Some(DependencyFault { service, message, .. }) = spec.dependency_fault() {

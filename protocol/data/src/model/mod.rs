@@ -96,6 +96,8 @@ pub mod resources;
 pub mod rollout;
 pub mod route;
 #[doc(hidden)]
+pub mod route_forwarding;
+#[doc(hidden)]
 pub mod route_names;
 pub mod sample;
 mod scaling;

@@ -9,6 +9,8 @@ use super::health::HealthTest;
 use super::metadata::exposed_ports;
 use super::port_variable::{self, PORT};
 use super::ports::numbers;
+use super::proxy::HTTP_PORT;
+pub use super::route_forwarding::{ForwardAuth, Passthrough};
 use super::route_names::{address_range, cluster_domain, host, path_prefix, quoted, unless_normal};
 use super::volume::{Named, name_fault};
 use super::{AppSpec, Claim, NetworkMode, ServiceSpec};
@@ -71,6 +73,26 @@ pub struct Route {
     /// The secret with the host's certificate chain and private key, in PEM format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<Named>,
+    /// Whether the tasks speak HTTPS. The proxy does not check their certificates.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub https: bool,
+    /// Whether a cookie keeps each client at one task.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sticky: bool,
+    /// Whether the proxy compresses text for the clients that accept that.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub compress: bool,
+    /// The headers that the proxy sets in each request, by their names in lower case. An empty value removes a header.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub request_headers: BTreeMap<String, String>,
+    /// The same for each response.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub response_headers: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forward_auth: Option<ForwardAuth>,
+    /// With a pass-through, `port` gets the host's plain HTTP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passthrough: Option<Passthrough>,
 }
 
 /// The response of a route that sends its clients elsewhere.
@@ -185,6 +207,13 @@ impl Route {
             allow: Vec::new(),
             basic_auth: None,
             certificate: None,
+            https: false,
+            sticky: false,
+            compress: false,
+            request_headers: BTreeMap::new(),
+            response_headers: BTreeMap::new(),
+            forward_auth: None,
+            passthrough: None,
         }
     }
 
@@ -212,7 +241,7 @@ impl Route {
             ("basic_auth", secret(&self.basic_auth)),
             ("certificate", secret(&self.certificate)),
         ];
-        faults.into_iter().find_map(|(key, fault)| Some((key, fault?)))
+        faults.into_iter().find_map(|(key, fault)| Some((key, fault?))).or_else(|| self.forwarding_fault())
     }
 }
 
@@ -275,7 +304,8 @@ impl ServiceSpec {
     /// machine picks for a task on its own network.
     #[doc(hidden)]
     pub fn route_port(&self, route: &Route) -> Option<u16> {
-        route.redirect.is_none().then(|| route.port.or_else(|| self.implied_port().ok())).flatten()
+        let stated = route.port.or(route.passthrough.map(|_| HTTP_PORT));
+        route.redirect.is_none().then(|| stated.or_else(|| self.implied_port().ok())).flatten()
     }
 
     /// Like [`ServiceSpec::route_port`], for the tasks of any revision.
@@ -310,13 +340,14 @@ impl ServiceSpec {
     /// Validates a route of the service. Returns the key in an app file and an error message.
     #[doc(hidden)]
     pub fn route_fault(&self, route: &Route) -> Option<(&'static str, String)> {
-        route.fault().or_else(|| match route.port {
+        route.fault().or_else(|| self.passthrough_fault(route)).or_else(|| match route.port {
             _ if route.redirect.is_some() => None,
             _ if self.schedule.is_some() => Some(("host", "a scheduled service cannot have a route".into())),
             _ if self.container.network.disabled => {
                 Some(("host", "a service with network_mode: none cannot have a route".into()))
             }
             Some(_) => None,
+            None if route.passthrough.is_some() => None,
             None => Some(("port", self.implied_port().err()?)),
         })
     }
@@ -342,11 +373,12 @@ impl AppSpec {
         })
     }
 
-    /// Finds two routes with the same host and path. Returns the service of the second one and an error message.
+    /// Finds two routes with the same host and path, or a pass-through whose host has another route. Returns the service
+    /// of one of them and an error message.
     #[doc(hidden)]
     pub fn repeated_route(&self) -> Option<(&str, String)> {
         let mut seen = BTreeMap::new();
-        self.routes().find_map(|(name, _, route)| {
+        let repeated = self.routes().find_map(|(name, _, route)| {
             // Each service has its own automatic name.
             let other = seen.insert((route.address(), (route.host == AUTO).then_some(name)), name)?;
             let address = route.address();
@@ -355,6 +387,14 @@ impl AppSpec {
                 false => format!("the route {address} leads to both {other} and {name}; change one of them"),
             };
             Some((name, message))
+        });
+        let host_of = |name, route: &Route| (route.host.clone(), (route.host == AUTO).then_some(name));
+        let passed = self.routes().filter(|(.., route)| route.passthrough.is_some());
+        let passed: BTreeSet<_> = passed.map(|(name, _, route)| host_of(name, route)).collect();
+        repeated.or_else(|| {
+            let mut others = self.routes().filter(|(.., route)| route.passthrough.is_none());
+            let (name, _, route) = others.find(|(name, _, route)| passed.contains(&host_of(*name, route)))?;
+            Some((name, format!("{} passes through, so it can have no other route", route.host)))
         })
     }
 }

@@ -72,6 +72,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_POOL, Flag("logging", |one| one.options().logging != Logging::default()), Some(USUAL_LOGS)),
         (PROTOCOL_TRUST, Flag("x-rialto.drill", |one| one.options().drill.is_some()), None),
         (PROTOCOL_TRUST, Flag("x-rialto.keeps_machine", |one| one.options().keeps_machine), None),
+        (PROTOCOL_TRUST, FirstOf(route_option), None),
         (PROTOCOL_TRUST, Flag("a drill", |one| one.container.options().drill.is_some()), None),
     ]
 };
@@ -165,6 +166,10 @@ fn volume_option(service: &ServiceSpec) -> Option<String> {
             (true, "an option of a volume"),
         ])
     })
+}
+
+fn route_option(service: &ServiceSpec) -> Option<String> {
+    service.options().routes.iter().find_map(route::Route::newer_key).map(|key| format!("{key} in a route"))
 }
 
 fn traffic_option(service: &ServiceSpec) -> Option<String> {

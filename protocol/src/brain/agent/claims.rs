@@ -344,6 +344,13 @@ impl Agent {
         let of_machine = || env.state.address_of(&env.cx.me()).filter(|_| !network.disabled);
         let own = address.map(|address| address.to_string()).or_else(of_machine);
         set("RIALTO_ADDRESS".into(), own.unwrap_or_else(|| "127.0.0.1".into()));
+        let route_ports = env.state.route_ports_of(claim);
+        if address.is_some()
+            && !route_ports.is_empty()
+            && let Some(ranges) = env.state.proxy_ranges(&env.cx.me())
+        {
+            set("RIALTO_PROXIES".into(), ranges);
+        }
         set("RIALTO_MACHINE".into(), env.state.machine_name(&env.cx.me()));
         set("RIALTO_NAMESPACE".into(), claim.task.app.namespace.clone());
         set("RIALTO_APP".into(), claim.task.app.name.clone());
@@ -391,7 +398,7 @@ impl Agent {
             deadline_ms: award.deadline_ms,
             guard: award.guard,
         };
-        for port in env.state.route_ports_of(claim) {
+        for port in route_ports {
             if !spec.listens.contains(&port) {
                 spec.listens.push(port);
             }

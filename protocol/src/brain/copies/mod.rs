@@ -49,8 +49,8 @@ use crate::model::copies::{CopyOrder, CopyReport};
 use crate::model::namespace::unqualify;
 use crate::model::options::DeclaredVolume;
 use crate::model::volume_move::bounded_reason;
-pub(crate) use requests::{is_newly_promoted, plan_promotion};
 pub(super) use requests::{check_sizes, promote, scrub};
+pub(crate) use requests::{is_newly_promoted, plan_promotion};
 
 /// The interval of reviews while nothing changes, in ms.
 const IDLE_MS: u64 = 30_000;

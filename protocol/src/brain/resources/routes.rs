@@ -7,6 +7,7 @@ use crate::base::codec::encode;
 use crate::base::ids::AppId;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
+use crate::brain::state::routes::Contender;
 use crate::effect::{Effect, Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::model::ports::HostPorts;
@@ -20,6 +21,10 @@ const EARLIER_PORTS_MAX: usize = 8;
 /// The maximum number of a namespace's routes, and of those with one host. They bound the work of every peer.
 const NAMESPACE_ROUTES_MAX: usize = 4_096;
 const HOST_ROUTES_MAX: usize = 256;
+/// The maximum size of the headers in a namespace's routes, in bytes.
+const NAMESPACE_HEADER_BYTES_MAX: usize = 2 << 20;
+/// The route that replaces the published ports 80 and 443.
+const PASSTHROUGH: &str = "`x-rialto: {routes: [{host: NAME, port: 80, passthrough: 443}]}`";
 
 /// Changes the cluster's settings for routes, and replies once that is durable.
 pub(in crate::brain) fn change_route_settings(env: &mut Env, request: u64, user: &str, change: RouteSettingsChange) {
@@ -48,6 +53,7 @@ pub(in crate::brain) fn check_routes(env: &Env, app: &AppId, spec: &AppSpec) -> 
         return Err(RequestError::Invalid(message));
     }
     check_counts(env, app, spec)?;
+    check_passthroughs(env, app, spec)?;
     for (name, _, route) in spec.routes() {
         let Some(refusal) = refusal(env, app, name, route) else { continue };
         let message = format!("cannot use the route {} of {name}: {refusal}", route.address());
@@ -62,9 +68,13 @@ fn check_counts(env: &Env, app: &AppId, spec: &AppSpec) -> Result<(), RequestErr
     spec.routes().for_each(|(.., route)| *own.entry(&route.host).or_default() += 1);
     let is_neighbour = |other: &AppId| other.namespace == app.namespace && other != app;
     let others = env.state.routed_apps().iter().filter(|(other, _)| is_neighbour(other));
-    if !own.is_empty()
-        && others.flat_map(|(_, other)| other.routes()).chain(spec.routes()).count() > NAMESPACE_ROUTES_MAX
-    {
+    let all = || others.clone().flat_map(|(_, other)| other.routes()).chain(spec.routes());
+    let has_headers = spec.routes().any(|(.., route)| route.header_bytes() > 0);
+    if has_headers && all().map(|(.., route)| route.header_bytes()).sum::<usize>() > NAMESPACE_HEADER_BYTES_MAX {
+        let limit = NAMESPACE_HEADER_BYTES_MAX >> 20;
+        return Err(RequestError::Denied(format!("the routes of a namespace can have at most {limit} MiB of headers")));
+    }
+    if !own.is_empty() && all().count() > NAMESPACE_ROUTES_MAX {
         let message =
             format!("a namespace can have at most {NAMESPACE_ROUTES_MAX} routes; a wildcard can replace many");
         return Err(RequestError::Denied(message));
@@ -74,6 +84,21 @@ fn check_counts(env: &Env, app: &AppId, spec: &AppSpec) -> Result<(), RequestErr
     for (host, count) in own {
         if count + env.state.contenders(host).filter(|one| is_neighbour(&one.app)).count() > HOST_ROUTES_MAX {
             return Err(RequestError::Denied(format!("{host} can have at most {HOST_ROUTES_MAX} routes")));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to share a host with another app if either passes it through.
+fn check_passthroughs(env: &Env, app: &AppId, spec: &AppSpec) -> Result<(), RequestError> {
+    for (.., route) in spec.routes().filter(|(.., route)| route.host != AUTO) {
+        let passes = |other: &Contender| route.passthrough.is_some() || other.is_passthrough;
+        let mut others = env.state.contenders(&route.host).filter(|one| one.app.namespace == app.namespace);
+        if let Some(other) = others.find(|other| other.app != *app && passes(other)) {
+            return Err(RequestError::Invalid(format!(
+                "app {} (service {}) also has a route for {}, but a host that passes through can have only one",
+                other.app.name, other.service, route.host
+            )));
         }
     }
     Ok(())
@@ -116,7 +141,7 @@ fn proxy_port_clash(env: &Env, app: &AppId, spec: &AppSpec) -> Option<String> {
     if let Some((name, port)) = taken(spec) {
         return Some(format!(
             "port {port} of {name} belongs to the proxy while the cluster has routes; give {name} a route or another \
-             port ({advice})"
+             port. If {name} is a proxy with its own certificates, replace its ports with {PASSTHROUGH} ({advice})"
         ));
     }
     let mut others = super::subnets::publishers(env).filter(|(other, _)| has_routes && *other != app);
@@ -125,7 +150,10 @@ fn proxy_port_clash(env: &Env, app: &AppId, spec: &AppSpec) -> Option<String> {
         true => format!("app {} (service {name})", other.name),
         false => "another namespace".into(),
     };
-    Some(format!("routes need port {port}, which is published by {by}; free that port first ({advice})"))
+    Some(format!(
+        "routes need port {port}, which is published by {by}; free that port first. A proxy with its own certificates \
+         can replace its ports with {PASSTHROUGH} ({advice})"
+    ))
 }
 
 /// Gives the routes of a spec their histories. Call it last, when the revisions are final.

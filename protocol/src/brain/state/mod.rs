@@ -43,7 +43,7 @@ mod machine_pools;
 mod machines;
 mod queries;
 mod restore;
-mod routes;
+pub(in crate::brain) mod routes;
 mod settings;
 mod sleep;
 mod subnets;

@@ -3,7 +3,7 @@
 //! A deploy that conflicts with another app is refused. A partition or a rollback can still produce a conflict. The
 //! decision depends only on replicated state, so all peers then choose the same route.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::State;
@@ -13,7 +13,7 @@ use crate::base::ids::{AppId, PeerId};
 use crate::brain::context::Context;
 use crate::model::route::{AUTO, Route, RouteRefusal, SettingsRecord};
 use crate::model::route_names::auto_label;
-use crate::model::{AppSpec, Claim, ServiceSpec};
+use crate::model::{AppSpec, Claim, Ranges, ServiceSpec};
 
 /// The number of ports that an app no longer routes, and that are remembered for its stopping tasks.
 const FORMER_PORTS_MAX: usize = 64;
@@ -27,6 +27,7 @@ pub(crate) struct Contender {
     pub service: String,
     pub path: String,
     pub is_auto: bool,
+    pub is_passthrough: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -37,6 +38,8 @@ pub(super) struct RouteIndex {
     hosts: BTreeMap<String, Vec<Contender>>,
     /// The services and ports of routes that were changed or removed, oldest first.
     former_ports: BTreeMap<AppId, VecDeque<(String, u16)>>,
+    /// The apps, services and ports that each app's routes name in `forward_auth`.
+    asked: BTreeMap<AppId, BTreeSet<(String, String, u16)>>,
     settings: BTreeMap<PeerId, SettingsRecord>,
     /// The winner among `settings`.
     current: SettingsRecord,
@@ -59,6 +62,7 @@ fn ports_of(service: &ServiceSpec) -> impl Iterator<Item = u16> {
 impl RouteIndex {
     fn remove(&mut self, app: &AppId) {
         let Some(spec) = self.apps.remove(app) else { return };
+        self.asked.remove(app);
         for key in spec.routes().map(|(name, _, route)| key_of(app, name, route)) {
             self.hosts.entry(key.clone()).or_default().retain(|contender| contender.app != *app);
             if self.hosts[&key].is_empty() {
@@ -81,7 +85,14 @@ impl RouteIndex {
             let history = service.options().route_history.get(&route.address());
             let (host_since, path_since) = history.map_or((u64::MAX, u64::MAX), |one| (one.host_since, one.path_since));
             let (path, is_auto) = (route.path.clone(), route.host == AUTO);
-            let contender = Contender { host_since, path_since, app: app.clone(), service: name.into(), path, is_auto };
+            let is_passthrough = route.passthrough.is_some();
+            let service = name.into();
+            let contender =
+                Contender { host_since, path_since, app: app.clone(), service, path, is_auto, is_passthrough };
+            if let Some(auth) = &route.forward_auth {
+                let asked = (auth.app.as_ref().unwrap_or(&app.name).clone(), auth.service.clone(), auth.port);
+                self.asked.entry(app.clone()).or_default().insert(asked);
+            }
             let all = self.hosts.entry(key_of(app, name, route)).or_default();
             all.insert(all.partition_point(|other| *other < contender), contender);
         }
@@ -200,8 +211,20 @@ impl State {
     pub(crate) fn route_ports_of(&self, claim: &Claim) -> Vec<u16> {
         let service = self.routes.apps.get(&claim.task.app).and_then(|spec| spec.services.get(&claim.task.service));
         let Some(service) = service else { return Vec::new() };
-        let ports = service.options().routes.iter().filter_map(|route| service.route_port_at(route, claim.revision));
+        // A task behind a pass-through need not speak plain HTTP.
+        let port_of = |route: &Route| match route.passthrough {
+            Some(passthrough) => Some(passthrough.port),
+            None => service.route_port_at(route, claim.revision),
+        };
+        let ports = service.options().routes.iter().filter_map(port_of);
         ports.filter_map(|port| claim.listening_port(port)).collect()
+    }
+
+    /// The ranges from which proxies connect to the tasks of a machine that have addresses of their own.
+    pub(crate) fn proxy_ranges(&self, machine: &PeerId) -> Option<String> {
+        let range = self.index.machines.get(machine)?.network?.range;
+        let ranges = Ranges::new(range, self.index.overflow_setting(machine).range);
+        Some(ranges.tasks().map(|block| block.to_string()).collect::<Vec<_>>().join(","))
     }
 
     /// The ports of a task to which proxies may have sent requests, even if its route has just been changed or removed.
@@ -209,7 +232,10 @@ impl State {
         let (app, service) = (&claim.task.app, &claim.task.service);
         let current = self.routes.apps.get(app).and_then(|spec| spec.services.get(service));
         let former = self.routes.former_ports.get(app).into_iter().flatten().filter(|(name, _)| name == service);
+        let askers = self.routes.asked.iter().filter(|(other, _)| other.namespace == app.namespace);
+        let asked = askers.flat_map(|(_, asked)| asked).filter(|one| one.0 == app.name && one.1 == *service);
         let all = current.into_iter().flat_map(ports_of).chain(former.map(|(_, port)| *port));
+        let all = all.chain(asked.map(|(.., port)| *port));
         let mut ports: Vec<u16> = all.filter_map(|port| claim.listening_port(port)).collect();
         ports.sort_unstable();
         ports.dedup();

@@ -113,7 +113,7 @@ const PACE_KEYS: [(&str, &str); 6] = [
     ("max_failure_ratio", "max_failure_ppm"),
 ];
 /// The fields of a route whose key is their name without the unit.
-const ROUTE_FIELDS: [&str; 9] = [
+const ROUTE_FIELDS: [&str; 15] = [
     "host",
     "path",
     "port",
@@ -123,6 +123,12 @@ const ROUTE_FIELDS: [&str; 9] = [
     "response_timeout_ms",
     "idle_timeout_ms",
     "allow",
+    "sticky",
+    "compress",
+    "request_headers",
+    "response_headers",
+    "forward_auth",
+    "passthrough",
 ];
 
 /// Returns the keys of a service, and declares the volumes, networks, configs and secrets that they refer to.
@@ -220,7 +226,7 @@ fn route(file: &mut File, route: &Route) -> Value {
     for field in ROUTE_FIELDS {
         put(&mut keys, field.trim_end_matches("_bytes").trim_end_matches("_ms"), in_unit(field, fields[field].clone()));
     }
-    put(&mut keys, "protocol", route.h2c.then_some("h2c"));
+    put(&mut keys, "protocol", route.h2c.then_some("h2c").or(route.https.then_some("https")));
     if let Some(redirect) = &route.redirect {
         keys["redirect"] = json!({ "to": redirect.to, "status": redirect.status, "keep_path": redirect.keep_path });
     }

@@ -82,12 +82,15 @@ services:
       routes:
         - auto
         - '*.a.test'
+        - {host: c.test, passthrough: {port: 443, proxy_protocol: true}}
+        - {host: d.test, protocol: https, sticky: true, compress: true, request_headers: {A: b}, response_headers: {Server: ''},
+           forward_auth: {app: sso, service: server, port: 9000, path: /verify, headers: [Remote-User]}}
         - {host: www.b.test, redirect: 'https://b.test'}
         - {host: b.test, path: /api, port: 81, protocol: h2c, strip_prefix: true, plain_http: true, max_body: 1m,
            response_timeout: 0s, idle_timeout: 90s, allow: ['::1', 10.0.0.0/8], basic_auth: users, certificate: pem}",
     ));
     assert_stated(&spec);
-    assert_eq!(edit(&spec, &spec, "port: 81", "port: 82").services["web"].options().routes[3].port, Some(82));
+    assert_eq!(edit(&spec, &spec, "port: 81", "port: 82").services["web"].options().routes[5].port, Some(82));
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Keeps the proxy's table equal to the brain's view of the routes. The proxy runs while the table has a route.
 
 mod table;
+mod users;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rialto_node_driver::updates::Scope;
@@ -16,6 +17,7 @@ use tokio::time::{Instant, sleep_until};
 use super::secrets::SecretManager;
 use super::task_network::Pace;
 use crate::peer::context::Context;
+use users::Users;
 
 /// Adopts the proxy of an earlier daemon, and follows the routes until `closing` is cancelled.
 pub fn start(cx: &Context, settings: Settings, secrets: Arc<SecretManager>) -> (Proxy, Events) {
@@ -34,11 +36,12 @@ async fn follow(cx: &Context, proxy: &Proxy, secrets: &SecretManager) -> Result<
     let mut changes = cx.handle.changes();
     let mut last_count = changes.borrow_and_update().count();
     let (mut scope, mut pace) = (Scope::Everything, Pace::full());
-    // The apps that had routes, and the users in each secret of basic authentication.
-    let (mut routed, mut users) = (Vec::<String>::new(), BTreeMap::<String, Auth>::new());
+    // The apps whose tasks the last table needed.
+    let mut routed = BTreeSet::<String>::new();
+    let mut users = Users::default();
     loop {
         if scope == Scope::Everything {
-            users.clear();
+            users = Users::default();
         }
         let was_routed = routed.iter().any(|app| scope.holds(app));
         let look = move |view: View<'_>| {
@@ -48,20 +51,20 @@ async fn follow(cx: &Context, proxy: &Proxy, secrets: &SecretManager) -> Result<
             };
             // A removed machine hears of no further change.
             let routes = || if view.has_departed(&me) { Vec::new() } else { view.routes() };
-            is_affected.then(|| (routes(), table::without_routes(view)))
+            is_affected.then(|| (routes(), table::without_routes(view), table::Source::of(view)))
         };
-        if let Some((routes, mut table)) = cx.watch(look).await? {
-            routed = routes.iter().map(table::app_of).collect();
+        if let Some((routes, mut table, source)) = cx.watch(look).await? {
+            routed = routes.iter().flat_map(table::apps_of).collect();
             for name in routes.iter().filter_map(table::secret_of) {
-                if users.contains_key(&name) {
+                if users.knows(&name) {
                     continue;
                 }
                 let secret = secrets.unseal(&name).await;
                 // A brain that stops must not close the route in the table that the proxy keeps.
                 cx.read(|_| ()).await?;
-                users.insert(name, secret.map(|secret| Auth::from_secret(&secret)).unwrap_or_default());
+                users.add(name, secret.map(|secret| Auth::from_secret(&secret)).unwrap_or_default());
             }
-            table.routes = table::routes(routes, &users);
+            table::add_routes(&mut table, routes, &users, source);
             proxy.set_table(table);
             if let Some(turn) = pace.next_turn(Instant::now()) {
                 sleep_until(turn).await;

@@ -1,20 +1,25 @@
 //! Converts the view of the routes into the proxy's table.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 
-use rialto_node_proxy::table::{Auth, Backend, Redirect, Route, Table};
+use rialto_node_proxy::table::{Backend, ForwardAuth, Redirect, Route, Table};
 use rialto_protocol::base::time::wait_ms;
+use rialto_protocol::model::Ranges;
 use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::view::proxies::service_key;
 use rialto_protocol::view::{RouteBackend, RouteEntry, View};
+
+use super::users::Users;
 
 /// The round trips without an acknowledgement after which a task's machine counts as dead, and the limit on them in ms.
 const SILENT_ROUND_TRIPS: u64 = 8;
 const SILENT_MS_MAX: u64 = 5_000;
 
-/// The qualified name of a route's app.
-pub(super) fn app_of(entry: &RouteEntry) -> String {
-    qualify(&entry.app.namespace, &entry.app.name)
+/// The qualified names of the apps whose tasks a route needs.
+pub(super) fn apps_of(entry: &RouteEntry) -> impl Iterator<Item = String> {
+    let asked = entry.route.forward_auth.as_ref().and_then(|auth| auth.app.as_ref());
+    std::iter::once(&entry.app.name).chain(asked).map(|name| qualify(&entry.app.namespace, name))
 }
 
 /// The stored name of the secret for a route's basic authentication.
@@ -39,17 +44,38 @@ pub(super) fn without_routes(view: View<'_>) -> Table {
     table
 }
 
-/// `users` has the content of each secret. A route whose secret is missing admits nobody.
-pub(super) fn routes(entries: Vec<RouteEntry>, users: &BTreeMap<String, Auth>) -> Vec<Route> {
-    entries.into_iter().filter(|entry| entry.refusal.is_none()).map(|entry| route(entry, users)).collect()
+/// The address from which this machine's proxy connects to the tasks in the ranges. Tasks trust those ranges.
+#[derive(Clone, Copy)]
+pub(super) struct Source(Option<(Ranges, Ipv4Addr)>);
+
+impl Source {
+    pub(super) fn of(view: View<'_>) -> Self {
+        let machines = view.has_routes().then(|| view.network_machines()).unwrap_or_default();
+        Self(machines.ranges().zip(machines.own.map(|(_, subnet)| subnet.gateway())))
+    }
+
+    fn towards(self, task: IpAddr) -> Option<Ipv4Addr> {
+        let (ranges, gateway) = self.0?;
+        matches!(task, IpAddr::V4(task) if ranges.contains(task)).then_some(gateway)
+    }
 }
 
-fn route(entry: RouteEntry, users: &BTreeMap<String, Auth>) -> Route {
+/// Adds the served routes and their users. A route whose secret is missing admits nobody.
+pub(super) fn add_routes(table: &mut Table, entries: Vec<RouteEntry>, users: &Users, source: Source) {
+    for entry in entries.into_iter().filter(|entry| entry.refusal.is_none()) {
+        let auth = secret_of(&entry).map(|name| users.share(&name, table));
+        let mut route = route(entry, source);
+        route.auth = auth;
+        table.routes.push(route);
+    }
+}
+
+fn route(entry: RouteEntry, source: Source) -> Route {
+    let backends = |tasks: &[RouteBackend]| tasks.iter().map(|task| backend(task, source)).collect();
     let mut route = Route::default();
     route.id = entry.id();
     route.service = service_key(&entry.app, &entry.service);
-    route.auth = secret_of(&entry).map(|name| users.get(&name).cloned().unwrap_or_default());
-    route.backends = entry.backends.iter().map(backend).collect();
+    route.backends = backends(&entry.backends);
     route.hold = entry.availability.holds_requests();
     let stated = entry.route;
     (route.namespace, route.host, route.path) = (entry.app.namespace, entry.host, stated.path);
@@ -61,11 +87,26 @@ fn route(entry: RouteEntry, users: &BTreeMap<String, Auth>) -> Route {
         (redirect.to, redirect.keep_path, redirect.status) = (stated.to, stated.keep_path, stated.status);
         redirect
     });
+    (route.sticky, route.compress, route.backend_tls) = (stated.sticky, stated.compress, stated.https);
+    route.request_headers = headers(stated.request_headers);
+    route.response_headers = headers(stated.response_headers);
+    route.forward_auth = stated.forward_auth.map(|stated| {
+        let mut auth = ForwardAuth::default();
+        (auth.backends, auth.path, auth.headers) = (backends(&entry.auth_backends), stated.path, stated.headers);
+        auth
+    });
+    route.passthrough_port = stated.passthrough.map(|stated| stated.port);
+    route.passthrough_proxy_protocol = stated.passthrough.is_some_and(|stated| stated.proxy_protocol);
     route
 }
 
-fn backend(task: &RouteBackend) -> Backend {
+fn headers(stated: BTreeMap<String, String>) -> BTreeMap<String, Option<String>> {
+    stated.into_iter().map(|(name, value)| (name, Some(value).filter(|value| !value.is_empty()))).collect()
+}
+
+fn backend(task: &RouteBackend, source: Source) -> Backend {
     let mut backend = Backend::new(task.address);
+    backend.source = source.towards(task.address.ip());
     (backend.task, backend.revision, backend.weight) = (task.claim.hex(), task.revision.to_string(), task.weight);
     backend.timeout_ms = wait_ms(backend.timeout_ms, SILENT_ROUND_TRIPS, task.round_trip_ms).min(SILENT_MS_MAX);
     backend

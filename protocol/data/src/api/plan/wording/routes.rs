@@ -17,7 +17,7 @@ pub(super) fn list(all: &mut Settings, service: &ServiceSpec) {
         let key = |name: &str| format!("{KEY}[{address}].{name}");
         all.list(KEY, [&address]);
         all.optional(key("port"), route.port);
-        all.optional(key("protocol"), route.h2c.then_some("h2c"));
+        all.optional(key("protocol"), route.h2c.then_some("h2c").or(route.https.then_some("https")));
         all.unless_default(key("strip_prefix"), &route.strip_prefix);
         all.unless_default(key("plain_http"), &route.plain_http);
         if let Some(redirect) = &route.redirect {
@@ -31,5 +31,20 @@ pub(super) fn list(all: &mut Settings, service: &ServiceSpec) {
         all.list(key("allow"), &route.allow);
         all.optional(key("basic_auth"), route.basic_auth.as_ref().map(secret));
         all.optional(key("certificate"), route.certificate.as_ref().map(secret));
+        all.unless_default(key("sticky"), &route.sticky);
+        all.unless_default(key("compress"), &route.compress);
+        all.mapping(key("request_headers"), &route.request_headers);
+        all.mapping(key("response_headers"), &route.response_headers);
+        if let Some(auth) = &route.forward_auth {
+            all.optional(key("forward_auth.app"), auth.app.as_deref().map(quoted));
+            all.set(key("forward_auth.service"), quoted(&auth.service));
+            all.set(key("forward_auth.port"), auth.port);
+            all.set(key("forward_auth.path"), quoted(&auth.path));
+            all.list(key("forward_auth.headers"), &auth.headers);
+        }
+        if let Some(passthrough) = &route.passthrough {
+            all.set(key("passthrough.port"), passthrough.port);
+            all.unless_default(key("passthrough.proxy_protocol"), &passthrough.proxy_protocol);
+        }
     }
 }
