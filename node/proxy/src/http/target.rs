@@ -103,8 +103,8 @@ impl Frames {
             let kind = *rest.first()?;
             let (prefix, is_literal) = match kind {
                 0x80.. => (7, false),
-                0x40.. => (6, true),
-                0x20.. => (5, false),
+                0x40..0x80 => (6, true),
+                0x20..0x40 => (5, false),
                 _ => (4, true),
             };
             let index = read_integer(&mut rest, prefix)?;

@@ -17,6 +17,23 @@ async fn raw_characters_in_a_target_are_escaped_and_those_in_a_body_are_not() {
 }
 
 #[tokio::test(flavor = "local")]
+async fn an_escaped_path_in_the_header_table_is_served_and_ends_the_connection() {
+    let front = Front::new([route("a.test", &[echo("app")])]);
+    let settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let request = b"\0\0\x0f\x01\x05\0\0\0\x01\x82\x86\x01\x06a.test\x44\x03/?\"";
+    let mut client = front.send([&settings[..], request].concat()).await;
+    let (mut is_served, mut has_goaway) = (false, false);
+    while !(is_served && has_goaway) {
+        let mut head = [0; 9];
+        soon(client.0.read_exact(&mut head)).await.unwrap();
+        let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+        soon(client.0.read_exact(&mut payload)).await.unwrap();
+        is_served |= payload.starts_with(b"GET /?%22\n");
+        has_goaway |= head[3] == 7;
+    }
+}
+
+#[tokio::test(flavor = "local")]
 async fn a_sloppy_response_reaches_an_http2_client_in_a_clean_form() {
     let task = Manual::new();
     let front = Front::new([route("a.test", &[task.1])]);
