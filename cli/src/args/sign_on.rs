@@ -57,6 +57,12 @@ pub struct AddProvider {
     /// Scopes to request besides `openid` [default: profile, email, and groups if the provider offers it].
     #[arg(long = "scope", value_name = "NAME", value_delimiter = ',', conflicts_with = "audience")]
     pub scopes: Vec<String>,
+    /// Accept addresses that the provider has not verified. Use it only if users cannot change their addresses.
+    #[arg(long)]
+    pub trust_email: bool,
+    /// Let the CLI use `localhost` in its redirect URI, for a provider that refuses 127.0.0.1.
+    #[arg(long, conflicts_with = "audience")]
+    pub redirect_localhost: bool,
     /// Let CI jobs exchange identity tokens that have this audience.
     #[arg(long, value_name = "TEXT")]
     pub audience: Option<String>,

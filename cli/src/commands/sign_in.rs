@@ -81,9 +81,15 @@ async fn new_context(api: &str, root: Option<PathBuf>) -> Result<Context, Failur
 }
 
 async fn in_browser(client: &Client, options: &SignIn) -> Result<SignedIn, Failure> {
-    let provider = choose_provider(client, options.provider.as_deref()).await?;
+    let offered = client.sign_in_options().await.map_err(|error| match error.code() {
+        Some(ErrorCode::Unauthorized) => super::sso::unsupported(),
+        _ => error.into(),
+    });
+    let offered = offered?.data;
+    let provider = choose_provider(&offered.providers, options.provider.as_deref())?;
+    let host = if offered.redirect_localhost.contains(&provider) { "localhost" } else { "127.0.0.1" };
     let receiver = Receiver::bind(options.port).await?;
-    let redirect_uri = receiver.uri()?;
+    let redirect_uri = receiver.uri(host)?;
     let start = client.begin_sign_in(&provider, &redirect_uri).await?.data;
     let page = if options.no_open { None } else { super::ui::open(&start.url).ok() };
     report(format!("sign in at {provider}{}:", if page.is_some() { " in your browser" } else { "" }));
@@ -114,14 +120,9 @@ async fn in_browser(client: &Client, options: &SignIn) -> Result<SignedIn, Failu
     result
 }
 
-async fn choose_provider(client: &Client, wanted: Option<&str>) -> Result<String, Failure> {
-    let offered = client.sign_in_options().await.map_err(|error| match error.code() {
-        Some(ErrorCode::Unauthorized) => super::sso::unsupported(),
-        _ => error.into(),
-    });
-    let offered = offered?.data.providers;
+fn choose_provider(offered: &[String], wanted: Option<&str>) -> Result<String, Failure> {
     let choose = format!("choose one with --provider: {}", offered.join(", "));
-    match (wanted, &offered[..]) {
+    match (wanted, offered) {
         (_, []) => Err(Failure::new(Exit::Refused, "the cluster has no identity provider for people")
             .hint("a cluster administrator can add one with `rialto sso add`")),
         (None, [only]) => Ok(only.clone()),

@@ -43,6 +43,7 @@ pub async fn sso(client: &Client, out: Output, command: Sso) -> Result<(), Failu
             if rules.is_empty() {
                 report("no rules; add one with `rialto sso rule add`");
             }
+            rules.iter().for_each(|row| warn(row.rule));
             out.data(&rules, || rule_table(&rules))
         }
         Sso::Rule(SsoRule::Rm { id, yes }) => {
@@ -61,6 +62,7 @@ async fn add(client: &Client, out: Output, options: AddProvider) -> Result<(), F
     body.spec.audience = options.audience.or(options.client_id).unwrap_or_default();
     body.spec.root = options.root.as_deref().map(peer::read_certificates).transpose()?;
     body.spec.ttl_seconds = options.ttl.map(|ttl| ttl.as_secs());
+    (body.spec.trust_email, body.spec.redirect_localhost) = (options.trust_email, options.redirect_localhost);
     if options.client_secret_stdin {
         body.client_secret = Some(argument_or_stdin("-".into(), "Client secret: ")?.trim().into());
     }
@@ -83,7 +85,14 @@ async fn add_rule(client: &Client, out: Output, options: AddRule) -> Result<(), 
     }
     let rule = client.add_sso_rule(&options.provider, &body).await.map_err(failure)?.data;
     report(format!("added rule {}: {rule}", rule.id));
+    warn(&rule);
     out.data(&rule, String::new)
+}
+
+fn warn(rule: &SsoRuleRow) {
+    if let Some(warning) = &rule.warning {
+        report(format!("warning: rule {}: {warning}", rule.id));
+    }
 }
 
 /// Converts an error. An older peer lacks these routes.

@@ -6,10 +6,12 @@
 //! |---|---|
 //! | `discovery` | The provider's endpoints and keys, and their cache |
 //! | `code` | The authorization code flow, for people |
+//! | `jwt` | The parts of a token, and its signature |
 //! | `verify` | The checks of an identity token |
 
 mod code;
 mod discovery;
+mod jwt;
 #[cfg(test)]
 mod tests;
 mod verify;

@@ -9,7 +9,7 @@ use openidconnect::core::{CoreEdDsaPrivateSigningKey, CoreHmacKey, CoreJwsSignin
 use openidconnect::url::Url;
 use openidconnect::{JsonWebKeyId, PrivateSigningKey};
 use rialto_node_outbound::{Client, Unrestricted};
-use rialto_operations::sign_in::{SignInCode, SsoProviderSpec};
+use rialto_operations::sign_in::{GOOGLE, SignInCode, SsoProviderSpec};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
@@ -119,6 +119,8 @@ async fn expired_foreign_and_unsigned_tokens_are_refused() {
     let plain = server.claims(json!({}));
     let public = CoreHmacKey::new(serde_json::to_vec(&key(1).as_verification_key()).unwrap());
     let with_mac = |input: &[u8]| public.sign(&Algorithm::HmacSha256, input).unwrap();
+    let with_header = |header| jwt(header, &plain, |input| key(1).sign(&Algorithm::EdDsa, input).unwrap());
+    issuer.verify(&with_header(json!({"alg": "EdDSA", "typ": "JWT"})), NOW).await.unwrap();
     for (token, reason) in [
         (with(json!({"exp": SECONDS})), "has expired"),
         (with(json!({"exp": null})), "is not a JWT"),
@@ -131,6 +133,13 @@ async fn expired_foreign_and_unsigned_tokens_are_refused() {
         (jwt(json!({"alg": "none"}), &plain, |_| Vec::new()), "is not signed"),
         (jwt(json!({"alg": "HS256", "kid": "1"}), &plain, with_mac), "public-key algorithm"),
         ("a.b".into(), "is not a JWT"),
+        (with(json!({"exp": "inf"})), "claim exp"),
+        (with(json!({"nbf": (SECONDS + 600).to_string()})), "claim nbf"),
+        (with(json!({"sub": null})), "claim sub"),
+        (with_header(json!({"alg": "EdDSA", "typ": "at+jwt"})), "header typ"),
+        (with_header(json!({"alg": "EdDSA", "crit": ["b64"]})), "crit"),
+        (with_header(json!({"alg": "RS256", "kid": "1"})), "not signed by a key of the provider"),
+        (with_header(json!({"alg": "EdDSA", "kid": "2"})), "not signed by a key of the provider"),
     ] {
         let result = issuer.verify(&token, NOW).await;
         assert!(matches!(&result, Err(Error::Refused(why)) if why.contains(reason)), "{reason}: {result:?}");
@@ -205,4 +214,58 @@ async fn unusable_providers_are_reported() {
     assert!(failure(&format!("{}/", server.url)).await.contains("calls itself"));
     server.offer_sign_in("javascript:alert(1)");
     assert!(failure(&server.url).await.contains("without https://"));
+}
+
+#[tokio::test]
+async fn the_type_of_a_claim_that_is_not_needed_fails_no_sign_in() {
+    let server = Server::start().await;
+    server.offer_sign_in(&format!("{}/auth", server.url));
+    let issuer = issuer(&server.url).unwrap();
+    let mut code = SignInCode::default();
+    code.redirect_uri = "http://localhost:1/callback".into();
+    let start = issuer.begin(&code.redirect_uri).await.unwrap();
+    let query: BTreeMap<String, String> = Url::parse(&start.url).unwrap().query_pairs().into_owned().collect();
+    code.verifier = start.verifier;
+    let names = "iat auth_time acr amr azp at_hash name picture email email_verified address updated_at locale groups";
+    for value in [json!("2025-12-23T10:59:07.841Z"), json!(1.5), json!([1]), json!({"a": 1}), json!(true), json!(null)]
+    {
+        let mut claims = server.claims(json!({"sub": 7, "nonce": query["nonce"]}));
+        names.split(' ').for_each(|name| claims[name] = value.clone());
+        server.set("/token", json!({"access_token": "x", "expires_in": value, "id_token": signed(1, "1", &claims)}));
+        server.set("/me", json!({"sub": 7, "team": "a", "updated_at": value}));
+        let found = issuer.finish(&code, None, NOW).await.unwrap();
+        assert_eq!((&found["sub"], &found["team"]), (&json!("7"), &json!("a")), "{value}");
+    }
+    server.set("/token", json!({"error": "invalid_grant", "error_description": "used"}));
+    let refusal = Error::Refused("the provider refused the code: invalid_grant: used".into());
+    assert_eq!(issuer.finish(&code, None, NOW).await, Err(refusal));
+}
+
+#[test]
+fn an_address_counts_if_the_provider_or_the_administrator_vouches_for_it() {
+    let mut issuer = issuer("https://id.example").unwrap();
+    for (mut claims, is_trusted, counts) in [
+        (json!({"email_verified": true}), false, true),
+        (json!({"email_verified": "true"}), false, true),
+        (json!({"xms_edov": true}), false, true),
+        (json!({"xms_edov": "1"}), false, true),
+        (json!({"xms_edov": false}), false, false),
+        (json!({"email_verified": false, "xms_edov": true}), false, false),
+        (json!({"email_verified": "false"}), false, false),
+        (json!({}), false, false),
+        (json!({}), true, true),
+        (json!({"email_verified": false}), true, true),
+    ] {
+        claims["email"] = json!("ada@example.org");
+        issuer.spec.trust_email = is_trusted;
+        assert_eq!(issuer.usable(claims.as_object().unwrap().clone()).contains_key("email"), counts, "{claims}");
+    }
+}
+
+#[test]
+fn only_google_may_omit_the_scheme_of_its_issuer() {
+    for (url, expected) in [(GOOGLE, true), ("https://id.example", false)] {
+        let token = signed(1, "1", &json!({"iss": url.strip_prefix("https://"), "aud": "rialto"}));
+        assert_eq!(is_addressed_to(&token, issuer(url).unwrap().spec()), expected);
+    }
 }

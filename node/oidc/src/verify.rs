@@ -1,52 +1,47 @@
-//! Verifies identity tokens and reads their claims.
+//! Verifies identity tokens. It reads only the claims that it needs, so the types of the others do not matter.
 
-use std::time::{Duration, UNIX_EPOCH};
-
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use openidconnect::core::{CoreIdToken, CoreIdTokenVerifier, CoreJwsSigningAlgorithm as Algorithm};
-use openidconnect::{ClaimsVerificationError, ClientId, IssuerUrl, Nonce, SignatureVerificationError};
-use rialto_operations::sign_in::{Claims, SsoProviderSpec};
+use rialto_operations::sign_in::{Claims, GOOGLE, SsoProviderSpec};
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 
-use crate::discovery::Known;
+use crate::jwt::Jwt;
 use crate::{Error, Issuer};
 
-/// The algorithms with a public key. With the others, whoever can verify a token can also forge one.
-const ALGORITHMS: [Algorithm; 9] = [
-    Algorithm::RsaSsaPkcs1V15Sha256,
-    Algorithm::RsaSsaPkcs1V15Sha384,
-    Algorithm::RsaSsaPkcs1V15Sha512,
-    Algorithm::RsaSsaPssSha256,
-    Algorithm::RsaSsaPssSha384,
-    Algorithm::RsaSsaPssSha512,
-    Algorithm::EcdsaP256Sha256,
-    Algorithm::EcdsaP384Sha384,
-    Algorithm::EdDsa,
-];
 /// How far the provider's clock may be ahead, in seconds.
 const SKEW_SECONDS: f64 = 60.0;
 
 /// Whether a token claims a provider's issuer and audience. It verifies nothing.
 pub fn is_addressed_to(token: &str, spec: &SsoProviderSpec) -> bool {
-    let Some(claims) = payload(token) else { return false };
-    let has_audience = match claims.get("aud") {
+    Jwt::parse(token).is_some_and(|token| has_issuer(&token.claims, spec) && has_audience(&token.claims, spec))
+}
+
+fn has_issuer(claims: &Claims, spec: &SsoProviderSpec) -> bool {
+    let Some(issuer) = claims.get("iss").and_then(Value::as_str) else { return false };
+    // Google omits the scheme in some tokens.
+    issuer == spec.issuer || spec.issuer == GOOGLE && GOOGLE.strip_prefix("https://") == Some(issuer)
+}
+
+fn has_audience(claims: &Claims, spec: &SsoProviderSpec) -> bool {
+    match claims.get("aud") {
         Some(Value::Array(all)) => all.iter().any(|one| one.as_str() == Some(&spec.audience)),
         one => one.and_then(Value::as_str) == Some(&spec.audience),
-    };
-    has_audience && claims.get("iss").and_then(Value::as_str) == Some(&spec.issuer)
-}
-
-fn payload(token: &str) -> Option<Claims> {
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?).ok()
-}
-
-/// Removes an address that the provider has not verified, because its user may have chosen any.
-pub fn without_unverified_email(mut claims: Claims) -> Claims {
-    if !claims.get("email_verified").is_some_and(|flag| flag.as_bool() == Some(true) || flag.as_str() == Some("true")) {
-        claims.remove("email");
     }
-    claims
+}
+
+/// A time in seconds since the Unix epoch, from a number or from its text.
+fn time(claims: &Claims, name: &str) -> Option<f64> {
+    let value = claims.get(name)?;
+    value.as_f64().or_else(|| value.as_str()?.parse().ok()).filter(|seconds| seconds.is_finite())
+}
+
+/// Whether the provider vouches for the claim `email`. Entra ID says so in `xms_edov`.
+fn is_email_verified(claims: &Claims) -> bool {
+    let mut flags = ["email_verified", "xms_edov"].into_iter().filter_map(|name| claims.get(name));
+    match flags.find(|flag| !flag.is_null()) {
+        Some(Value::String(text)) => text.eq_ignore_ascii_case("true") || text == "1",
+        Some(flag) => flag.as_bool() == Some(true) || flag.as_u64() == Some(1),
+        None => false,
+    }
 }
 
 fn refused(why: impl std::fmt::Display) -> Error {
@@ -59,44 +54,50 @@ impl Issuer {
         self.verify_with(token, None, now).await
     }
 
-    pub(crate) async fn verify_with(&self, text: &str, nonce: Option<&Nonce>, now: u64) -> Result<Claims, Error> {
-        use ClaimsVerificationError::{Expired, InvalidAudience, InvalidIssuer, InvalidNonce, SignatureVerification};
-        use SignatureVerificationError::{CryptoError, DisallowedAlg, NoMatchingKey, NoSignature};
-
-        let (Ok(token), Some(claims)) = (text.parse::<CoreIdToken>(), payload(text)) else {
-            return Err(refused("is not a JWT with the claims iss, sub, iat and exp"));
-        };
-        let issuer = IssuerUrl::new(self.spec.issuer.clone()).map_err(|error| Error::Invalid(error.to_string()))?;
-        let check = |known: &Known| {
-            let audience = ClientId::new(self.spec.audience.clone());
-            let verifier = CoreIdTokenVerifier::new_public_client(audience, issuer.clone(), known.keys.clone())
-                .set_allowed_algs(ALGORITHMS)
-                .set_other_audience_verifier_fn(|_| true)
-                .set_time_fn(move || (UNIX_EPOCH + Duration::from_millis(now)).into());
-            match nonce {
-                Some(nonce) => token.claims(&verifier, nonce).map(drop),
-                None => token.claims(&verifier, |_: Option<&Nonce>| Ok(())).map(drop),
-            }
-        };
-        let mut checked = check(&*self.known(false).await?);
+    pub(crate) async fn verify_with(&self, text: &str, nonce: Option<&str>, now: u64) -> Result<Claims, Error> {
+        let token = Jwt::parse(text).ok_or_else(|| refused("is not a JWT"))?;
+        let algorithm = token.algorithm().map_err(refused)?;
+        if !has_issuer(&token.claims, &self.spec) {
+            return Err(refused(format!("is from another issuer: its claim iss is not {}", self.spec.issuer)));
+        }
+        if !has_audience(&token.claims, &self.spec) {
+            return Err(refused(format!("is for another audience: its claim aud lacks {}", self.spec.audience)));
+        }
         // The provider may have a new key, with a new ID or the same.
-        if matches!(checked, Err(SignatureVerification(NoMatchingKey | CryptoError(_)))) {
-            checked = check(&*self.known(true).await?);
+        if !token.is_signed_by(&self.known(false).await?.keys, &algorithm)
+            && !token.is_signed_by(&self.known(true).await?.keys, &algorithm)
+        {
+            return Err(refused("is not signed by a key of the provider"));
         }
-        checked.map_err(|error| match error {
-            Expired(_) => refused("has expired"),
-            InvalidIssuer(_) => refused("is from another issuer"),
-            InvalidAudience(_) => refused("is for another audience"),
-            InvalidNonce(_) => refused("belongs to another sign-in"),
-            SignatureVerification(NoSignature) => refused("is not signed"),
-            SignatureVerification(DisallowedAlg(_)) => refused("is not signed with a supported public-key algorithm"),
-            SignatureVerification(_) => refused("is not signed by a key of the provider"),
-            other => refused(format!("is not supported: {other}")),
-        })?;
-        let start = claims.get("nbf").and_then(Value::as_f64);
-        if start.is_some_and(|start| start > now as f64 / 1000.0 + SKEW_SECONDS) {
-            return Err(refused("is not valid yet"));
+        let claims = self.usable(token.claims);
+        let seconds = now as f64 / 1000.0;
+        let end = time(&claims, "exp").ok_or_else(|| refused("is not a JWT with a time in the claim exp"))?;
+        if end <= seconds {
+            return Err(refused("has expired, according to its claim exp"));
         }
-        Ok(without_unverified_email(claims))
+        if time(&claims, "nbf").is_some_and(|start| start > seconds + SKEW_SECONDS) {
+            return Err(refused("is not valid yet, according to its claim nbf"));
+        }
+        if !claims.get("sub").is_some_and(Value::is_string) {
+            return Err(refused("names no user in the claim sub"));
+        }
+        // The comparison of hashes reveals nothing through its duration.
+        let given = claims.get("nonce").and_then(Value::as_str);
+        if nonce.is_some_and(|nonce| given.map(Sha256::digest) != Some(Sha256::digest(nonce))) {
+            return Err(refused("belongs to another sign-in, according to its claim nonce"));
+        }
+        Ok(claims)
+    }
+
+    /// Turns a numeric subject into text. Removes an address that nobody vouches for, because its user may have chosen
+    /// any.
+    pub(crate) fn usable(&self, mut claims: Claims) -> Claims {
+        if let Some(subject) = claims.get_mut("sub").filter(|subject| subject.is_number()) {
+            *subject = Value::String(subject.to_string());
+        }
+        if !self.spec.trust_email && !is_email_verified(&claims) {
+            claims.remove("email");
+        }
+        claims
     }
 }

@@ -10,6 +10,7 @@ import { redirectUri } from "../core/sign-on.js";
 import { empty } from "../core/states.js";
 import { table } from "../core/table.js";
 import { action, card, chips, pageHeader } from "../core/widgets.js";
+import { detail } from "../workloads/tasks.js";
 
 /** @typedef {Api.SsoRuleRow & {provider: string}} Rule */
 
@@ -124,7 +125,13 @@ export function signOn({ root, signal }) {
     empty: empty("No rules", "Nobody can sign in until a rule gives them a role."),
     columns: [
       { title: "Provider", cell: (row) => row.provider },
-      { title: "Claims", cell: (row) => chips(Object.entries(row.claims).map((pair) => pair.join("="))) },
+      {
+        title: "Claims",
+        cell: ({ claims, warning }) => [
+          chips(Object.entries(claims).map((pair) => pair.join("="))),
+          warning && detail(`Warning: ${warning}`),
+        ],
+      },
       { title: "Role", cell: ({ access }) => (access.cluster_admin ? "cluster administrator" : access.role) },
       { title: "Namespaces", cell: ({ access }) => (access.cluster_admin ? "all" : chips(access.namespaces)) },
       {

@@ -33,8 +33,9 @@ impl Receiver {
         })
     }
 
-    pub fn uri(&self) -> io::Result<String> {
-        Ok(format!("http://{}/callback", self.0.local_addr()?))
+    /// The redirect URI. `host` is a name of the loopback address.
+    pub fn uri(&self, host: &str) -> io::Result<String> {
+        Ok(format!("http://{host}:{}/callback", self.0.local_addr()?.port()))
     }
 
     /// Waits for the redirect with this state. Any page or local user can send another, so those are ignored.
@@ -56,7 +57,7 @@ impl Receiver {
                 Some(line) = pasted.recv() => match own(line.trim()) {
                     Some(found) => return (found, None),
                     None if line.trim().is_empty() => {}
-                    None => report("that is not the address of this sign-in; it starts with http://127.0.0.1"),
+                    None => report("that is not the address of this sign-in; it starts with http://127.0.0.1 or http://localhost"),
                 },
                 else => tokio::time::sleep(Duration::from_millis(100)).await,
             }

@@ -12,6 +12,7 @@ use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::model::app::is_dns_label;
 use rialto_protocol::model::setting::{CLUSTER, SettingChange};
 use rialto_protocol::model::token::Grant;
+use rialto_protocol::wire::PROTOCOL_TRUST;
 
 use super::{Answer, connect, creator_of, detached, no_such_provider, problem, secret_of};
 use crate::Shared;
@@ -68,8 +69,12 @@ pub async fn add(
         }
         old => old.is_some_and(|old| old.has_secret && old.spec.audience == spec.audience),
     };
+    if spec.trust_email || spec.redirect_localhost {
+        let feature = if spec.trust_email { "--trust-email" } else { "--redirect-localhost" };
+        api.handle.request(Request::RequireProtocol { protocol: PROTOCOL_TRUST, feature: feature.into() }).await?;
+    }
     connect(&api, &spec).map_err(problem)?.check().await.map_err(problem)?;
-    api.trail.detail(&spec.issuer);
+    api.trail.detail(&format!("{}{}", spec.issuer, if spec.trust_email { ", trusting its addresses" } else { "" }));
     let provider = Provider::new(spec, keeps_secret || client_secret.is_some());
     detached(async move {
         // The setting comes first, because it is refused while an older peer could not read the secret.

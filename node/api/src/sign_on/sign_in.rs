@@ -62,7 +62,12 @@ impl<T: JsonSchema> Input for PublicJson<T> {
 pub async fn options(api: Shared, _: Options<NoOptions>) -> Answer<SignInOptions> {
     let mut options = SignInOptions::default();
     let (all, _) = providers(&api).await?;
-    options.providers = all.into_iter().filter(|one| !one.value.spec.ci).map(|one| one.name).collect();
+    for Setting { name, value, .. } in all.into_iter().filter(|one| !one.value.spec.ci) {
+        if value.spec.redirect_localhost {
+            options.redirect_localhost.push(name.clone());
+        }
+        options.providers.push(name);
+    }
     api.answer_with(options).await
 }
 

@@ -62,6 +62,9 @@ pub struct SsoRuleRow {
     pub id: String,
     pub claims: BTreeMap<String, String>,
     pub access: SsoAccess,
+    /// How the rule admits more identities than it seems to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 impl SsoRuleRow {
@@ -91,6 +94,9 @@ pub struct SsoRemoval {
 pub struct SignInOptions {
     /// The providers at which people sign in.
     pub providers: Vec<String>,
+    /// Those of them at which the CLI's redirect URI has the host `localhost`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub redirect_localhost: Vec<String>,
 }
 
 /// The response of `GET /v1/sso/begin`. The client keeps it until the provider redirects the browser.

@@ -3,10 +3,12 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `api` | The requests and responses |
+//! | `claims` | The comparison of claims with a rule, and the explanation of a refusal |
 //! | `provider` | A provider's settings |
 //! | `rules` | Rules, the access that they give to a set of claims, and the user's name |
 
 mod api;
+mod claims;
 mod provider;
 mod rules;
 #[cfg(test)]
@@ -16,5 +18,5 @@ pub use api::{
     SignInCode, SignInExchange, SignInOptions, SignInStart, SignedIn, SsoProviderBody, SsoProviderRow, SsoProviders,
     SsoRemoval, SsoRuleRow,
 };
-pub use provider::{Provider, SsoProviderSpec};
+pub use provider::{GOOGLE, Provider, SsoProviderSpec};
 pub use rules::{Claims, Rule, SsoAccess, SsoRuleBody, decide, user_name};

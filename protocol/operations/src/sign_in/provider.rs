@@ -4,6 +4,8 @@ use rialto_protocol::model::setting::Topic;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// The issuer of Google's accounts.
+pub const GOOGLE: &str = "https://accounts.google.com";
 /// The default lifetimes of tokens, in seconds: a working day for people, and an hour for a CI job.
 const TTL_OF_PEOPLE: u64 = 8 * 3_600;
 const TTL_OF_CI: u64 = 3_600;
@@ -32,6 +34,12 @@ pub struct SsoProviderSpec {
     /// The lifetime of the resulting tokens. The default is 8 hours for people and 1 hour for CI jobs.
     #[serde(default)]
     pub ttl_seconds: Option<u64>,
+    /// Whether the claim `email` counts without the provider's verification. Users must be unable to change it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trust_email: bool,
+    /// Whether the CLI's redirect URI has the host `localhost` instead of `127.0.0.1`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub redirect_localhost: bool,
 }
 
 impl SsoProviderSpec {
@@ -54,6 +62,8 @@ impl SsoProviderSpec {
             Some(("scopes", format!("a provider can have at most {SCOPES_MAX} scopes")))
         } else if self.ci && !self.scopes.is_empty() {
             Some(("scopes", "a provider for CI jobs has no scopes".into()))
+        } else if self.ci && self.redirect_localhost {
+            Some(("redirect_localhost", "a provider for CI jobs has no redirect URI".into()))
         } else if !(1..=TTL_SECONDS_MAX).contains(&self.ttl()) {
             Some(("ttl_seconds", "the TTL must be between one second and 24 hours".into()))
         } else {

@@ -11,7 +11,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::provider::{TEXT_BYTES_MAX, is_text};
+use super::claims::{has, refusal};
+use super::provider::{GOOGLE, TEXT_BYTES_MAX, is_text};
 use super::{SsoProviderSpec, SsoRuleRow};
 
 /// The verified claims of an identity.
@@ -185,7 +186,8 @@ impl Rule {
         };
         let namespaces = self.namespaces.into_iter().filter(exists).map(|(name, _)| name).collect();
         let access = SsoAccess { role: self.role, namespaces, cluster_admin: self.cluster_admin };
-        SsoRuleRow { id, claims: self.claims, access }
+        let warning = warning(&self.issuer, self.ci, &self.claims);
+        SsoRuleRow { id, claims: self.claims, access, warning }
     }
 }
 
@@ -201,9 +203,7 @@ pub fn decide(
     claims: &Claims,
     wanted: Option<Role>,
 ) -> Result<(SsoAccess, Vec<SsoAccess>), String> {
-    let applies = |rule: &&SsoRuleRow| {
-        rule.claims.iter().all(|(name, pattern)| values(claims, name).iter().any(|value| matches(pattern, value)))
-    };
+    let applies = |rule: &&SsoRuleRow| rule.claims.iter().all(|(name, pattern)| has(claims, name, pattern));
     let given: Vec<&SsoAccess> = rules.iter().filter(applies).map(|rule| &rule.access).collect();
     let with_role = |role: Role| {
         let enough = given.iter().filter(|access| access.role >= role);
@@ -221,11 +221,7 @@ pub fn decide(
             offers.push(access);
         }
     }
-    let Some(highest) = offers.first() else {
-        let groups = values(claims, "groups");
-        let groups = if groups.is_empty() { "no groups".into() } else { format!("the groups {}", listed(groups)) };
-        return Err(format!("no rule matches this identity, which has {groups}"));
-    };
+    let highest = offers.first().ok_or_else(|| refusal(rules, claims))?;
     let chosen = match wanted {
         None => highest.clone(),
         Some(role) => with_role(role)
@@ -235,29 +231,28 @@ pub fn decide(
     Ok((chosen, offers))
 }
 
-/// The values of a claim as text. A name that is no claim's is a path with dots, such as `realm_access.roles`.
-fn values(claims: &Claims, name: &str) -> Vec<String> {
-    let nested = || {
-        let (first, rest) = name.split_once('.')?;
-        rest.split('.').try_fold(claims.get(first)?, |value, key| value.get(key))
-    };
-    let text = |value: &Value| match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
-        _ => None,
-    };
-    match claims.get(name).or_else(nested) {
-        Some(Value::Array(items)) => items.iter().filter_map(text).collect(),
-        value => value.and_then(text).into_iter().collect(),
+/// Describes how a rule admits more identities than it seems to.
+pub(super) fn warning(issuer: &str, ci: bool, claims: &BTreeMap<String, String>) -> Option<String> {
+    let selective = |name: &str| claims.get(name).filter(|pattern| pattern.chars().any(|c| c != '*'));
+    let has_any = |names: &[&str]| names.iter().any(|name| selective(name).is_some());
+    let is_protected = claims.get("ref_protected").is_some_and(|value| value == "true");
+    if ci
+        && let Some(name) = selective("ref").filter(|name| !name.starts_with("refs/"))
+        && !has_any(&["ref_path", "ref_type"])
+        && !is_protected
+    {
+        return Some(format!(
+            "at GitLab, ref={name} matches both a branch and a tag of that name, and either may be unprotected; \
+             use ref_path=refs/heads/{name} or ref_path=refs/tags/{name}, with ref_protected=true"
+        ));
     }
-}
-
-/// Whether a whole text matches a pattern in which `*` stands for any text.
-pub(super) fn matches(pattern: &str, text: &str) -> bool {
-    let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
-    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let Some(between) = text.strip_prefix(first).and_then(|text| text.strip_suffix(last)) else { return false };
-    middle.split('*').try_fold(between, |text, part| Some(text.split_once(part)?.1)).is_some()
+    let (_, domain) = claims.get("email")?.rsplit_once('@')?;
+    (!ci && issuer == GOOGLE && !domain.eq_ignore_ascii_case("gmail.com") && !has_any(&["hd", "sub"])).then(|| {
+        format!(
+            "a personal Google account can have an address at {domain}, and keeps it when its user leaves; \
+             add hd={domain} to require an account of that organization"
+        )
+    })
 }
 
 /// The name that history and events record for an identity.

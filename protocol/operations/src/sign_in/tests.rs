@@ -3,7 +3,8 @@
 use rialto_protocol::model::access::Role::{self, Admin, Deployer, Viewer};
 use serde_json::{Value, from_value, json};
 
-use super::rules::matches;
+use super::claims::matches;
+use super::rules::warning;
 use super::*;
 
 fn access(role: Role, namespaces: &[&str]) -> SsoAccess {
@@ -12,7 +13,12 @@ fn access(role: Role, namespaces: &[&str]) -> SsoAccess {
 }
 
 fn rule(claims: Value, role: Role, namespaces: &[&str]) -> SsoRuleRow {
-    SsoRuleRow { id: String::new(), claims: from_value(claims).unwrap(), access: access(role, namespaces) }
+    SsoRuleRow {
+        id: String::new(),
+        claims: from_value(claims).unwrap(),
+        access: access(role, namespaces),
+        warning: None,
+    }
 }
 
 fn claims(value: Value) -> Claims {
@@ -142,5 +148,59 @@ fn a_chosen_name_cannot_imitate_another_user() {
         (json!({"sub": "x".repeat(99)}), format!("{}@corp", "x".repeat(59)).as_str()),
     ] {
         assert_eq!(user_name("corp", &claims(identity)), name);
+    }
+}
+
+#[test]
+fn only_an_address_matches_in_either_case() {
+    for (name, pattern, value, expected) in [
+        ("email", "*@example.org", "Ada@Example.org", true),
+        ("email", "Ada@example.org", "ada@EXAMPLE.org", true),
+        ("email", "kim@example.org", "\u{212a}im@example.org", false),
+        ("groups", "ops", "Ops", false),
+    ] {
+        let decided = decide(&[rule(json!({name: pattern}), Viewer, &["shop"])], &claims(json!({name: value})), None);
+        assert_eq!(decided.is_ok(), expected, "{value}");
+    }
+}
+
+#[test]
+fn a_refusal_names_the_claims_that_failed_and_no_value_of_a_rule() {
+    let people = [json!({"email": "*@hidden.org"}), json!({"groups": "hidden"}), json!({"hd": "hidden.org"})];
+    let jobs = [json!({"repository": "hidden/blog"}), json!({"repository": "acme/shop", "ref": "refs/heads/hidden"})];
+    for (rules, identity, cause) in [
+        (&people[..], json!({}), "no verified claim email (email_verified is missing"),
+        (&people[..], json!({"email_verified": false}), "email_verified is false"),
+        (&people[..], json!({"email": "ada@example.org"}), "email=ada@example.org, and no groups"),
+        (&people[..], json!({"_claim_names": {"groups": "src1"}}), "too many groups"),
+        (&people[..], json!({"hasgroups": true}), "too many groups"),
+        (&people[..], json!({"groups": ["a", "b"]}), "the groups a, b, and no claim hd"),
+        (&people[..], json!({"hd": {}}), "no text in the claim hd"),
+        (&jobs[..], json!({"repository": "acme/shop", "ref": "refs/heads/x"}), "which has ref=refs/heads/x"),
+        (&jobs[..0], json!({}), "has no rules"),
+    ] {
+        let rules: Vec<SsoRuleRow> = rules.iter().map(|one| rule(one.clone(), Viewer, &["shop"])).collect();
+        let message = decide(&rules, &claims(identity), None).unwrap_err();
+        assert!(message.contains(cause) && !message.contains("hidden") && !message.contains("repository"), "{message}");
+    }
+}
+
+#[test]
+fn a_rule_that_admits_more_than_it_seems_to_has_a_warning() {
+    let other = "https://git.example";
+    for (issuer, ci, conditions, cure) in [
+        (other, true, json!({"project_path": "acme/shop", "ref": "main"}), Some("ref_path=refs/heads/main")),
+        (other, true, json!({"ref": "main", "ref_type": "*", "ref_protected": "false"}), Some("ref_path")),
+        (other, true, json!({"ref": "main", "ref_type": "branch"}), None),
+        (other, true, json!({"ref": "refs/heads/main"}), None),
+        (GOOGLE, false, json!({"email": "*@example.org"}), Some("hd=example.org")),
+        (GOOGLE, false, json!({"email": "*@example.org", "hd": "example.org"}), None),
+        (GOOGLE, false, json!({"email": "ada@gmail.com"}), None),
+        (other, false, json!({"email": "*@example.org"}), None),
+    ] {
+        match (warning(issuer, ci, &from_value(conditions.clone()).unwrap()), cure) {
+            (Some(text), Some(cure)) => assert!(text.contains(cure), "{text}"),
+            (found, cure) => assert_eq!(found.as_deref(), cure, "{conditions}"),
+        }
     }
 }
