@@ -9,7 +9,7 @@ use rialto_chaos::netns::{Lab, until};
 use rialto_operations::notify::{NotifyMessage, NotifyRow, NotifyState};
 use serde_json::Value;
 
-use crate::{TIMEOUT, cluster_of, in_namespace};
+use crate::{TIMEOUT, app_file, cluster_of, in_namespace};
 
 /// The receivers, on a machine that runs no peer.
 struct Receiver {
@@ -104,4 +104,33 @@ fn the_death_of_the_sender_and_its_return_reach_a_webhook_and_a_mailbox_once() {
         let shown = ["notify", "secret"].map(|command| machine.done(&[command, "ls", "-o", "json"]).unwrap().stdout);
         assert!(!(shown.concat() + &machine.log()).contains("hidden-key") && shown[1].trim() == "[]", "{shown:?}");
     }
+}
+
+#[test]
+fn each_recipient_that_exists_gets_a_mail_once() {
+    if !Path::new("/usr/lib/python3/dist-packages/aiosmtpd").exists() {
+        return rialto_test_support::skip("aiosmtpd is not installed; run scripts/setup");
+    }
+    let Some(lab) = cluster_of(1, 2) else { return };
+    let receiver = Receiver::start(&lab, 1);
+    let first = lab.machine(0);
+    let listens = || receiver.lines().first().cloned().ok_or_else(|| "no ports".to_string());
+    let (ports, _) = until("the receivers listen", TIMEOUT, listens).unwrap();
+    let smtp = format!("smtp+plain://{}:{}", lab.machine(1).address(), ports["smtp+plain"]);
+    let add = format!(
+        "notify add mail --smtp {smtp} --helo out.test --from rialto@a.test \
+         --to grey@a.test --to gone@a.test --to ada@a.test"
+    );
+    first.done(&add.split(' ').collect::<Vec<_>>()).unwrap();
+    let file = app_file(&lab, "job", "services: {job: {image: host, command: ['false'], restart: 'no'}}");
+    first.done(&["deploy", "--app", "job", "--detach", "-f", &file.to_string_lossy()]).unwrap();
+
+    let both = || Some(receiver.lines().split_off(1)).filter(|mails| mails.len() >= 2).ok_or_else(String::new);
+    let (mails, _) = until("both mails arrive", 3 * TIMEOUT, both).unwrap();
+    let envelopes: Vec<String> = mails.iter().map(|mail| format!("{} {}", mail["helo"], mail["to"])).collect();
+    assert_eq!(envelopes, [r#""out.test" ["ada@a.test"]"#, r#""out.test" ["grey@a.test"]"#]);
+    let rows: Vec<NotifyRow> = first.json(&["notify", "ls"]).unwrap();
+    assert!(rows[0].waiting == 0 && rows[0].error.as_ref().unwrap().contains("gone@a.test"), "{rows:?}");
+    let tested = first.cli(&["notify", "test", "mail"]).unwrap();
+    assert!(tested.code != 0 && tested.stderr.contains("except gone@a.test"), "{tested:?}");
 }

@@ -75,6 +75,9 @@ pub struct NotifyAdd {
     /// Recipient of the mail; repeat it for several.
     #[arg(long, value_name = "ADDRESS")]
     pub to: Vec<String>,
+    /// Host name in the greeting to the mail server [default: the domain of --from].
+    #[arg(long, value_name = "NAME")]
+    pub helo: Option<String>,
     /// Log in with this user name, and prompt for the password.
     #[arg(short, long, value_name = "NAME")]
     pub user: Option<String>,

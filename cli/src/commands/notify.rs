@@ -94,7 +94,7 @@ fn body(add: NotifyAdd) -> Result<NotifyBody, Failure> {
         body.ca = Some(std::fs::read_to_string(&path).map_err(unreadable)?);
     }
     body.password = has_password.then(|| password(add.password_stdin, "Password: ")).transpose()?;
-    (body.user, body.from, body.to) = (add.user, add.from, add.to);
+    (body.user, body.from, body.to, body.helo) = (add.user, add.from, add.to, add.helo);
     Ok(body)
 }
 

@@ -9,7 +9,7 @@ use rialto_protocol::api::{Envelope, ErrorCode};
 use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::model::setting::{CLUSTER, Setting, SettingChange, Topic};
 use rialto_protocol::model::volume::{SECRET_BYTES_MAX, name_fault};
-use rialto_protocol::wire::PROTOCOL_POOL;
+use rialto_protocol::wire::{PROTOCOL_POOL, PROTOCOL_TRUST};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -69,6 +69,9 @@ pub async fn add(
     // Older peers would reject the name of the secret.
     let feature = format!("{} {name}", Target::NAME);
     api.handle.request(Request::RequireProtocol { protocol: PROTOCOL_POOL, feature }).await?;
+    if body.helo.is_some() {
+        api.handle.request(Request::RequireProtocol { protocol: PROTOCOL_TRUST, feature: "--helo".into() }).await?;
+    }
     let id = random().map(u64::from_be_bytes).map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;
     let of_scope = scope.clone();
     let target = api.read(move |view| Target::new(&view, &of_scope, id, kind, destination)).await?;

@@ -31,8 +31,8 @@ pub async fn check(client: Client, target: &NotifyBody) -> Result<String, Error>
             let server = mail::Server::of(target)?;
             (server.host.clone(), format!("{} via {}", target.to.join(", "), server.authority()))
         }
-        _ if target.from.is_some() || !target.to.is_empty() => {
-            return Err(Error::Invalid("only a mail has a sender and recipients".into()));
+        _ if target.from.is_some() || !target.to.is_empty() || target.helo.is_some() => {
+            return Err(Error::Invalid("only a mail has a sender, recipients and a greeting".into()));
         }
         _ => {
             http::request(target, String::new()).validate()?;
@@ -46,11 +46,30 @@ pub async fn check(client: Client, target: &NotifyBody) -> Result<String, Error>
     }
 }
 
-/// Delivers a message within a bounded time. An error contains no secret.
+/// The recipients that a message has missed, although it has reached others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Missed {
+    /// Their addresses and the causes.
+    pub problem: String,
+    /// Those for whom a later attempt may succeed, as the target writes them.
+    pub deferred: Vec<String>,
+}
+
+/// Delivers a message within a bounded time. It fails if any recipient is missed. An error contains no secret.
 pub async fn deliver(client: Client, target: &NotifyBody, message: &NotifyMessage) -> Result<(), Error> {
+    deliver_to_any(client, target, message).await?.map_or(Ok(()), |missed| Err(Error::Unreachable(missed.problem)))
+}
+
+/// Like [`deliver`], but it fails only if the message reaches nobody.
+pub async fn deliver_to_any(
+    client: Client,
+    target: &NotifyBody,
+    message: &NotifyMessage,
+) -> Result<Option<Missed>, Error> {
     match target.kind {
         NotifyKind::Smtp => mail::send(client.guard(), target, message).await,
-        _ => http::send(&trusting(client, target)?, target, message).await,
+        _ => http::send(&trusting(client, target)?, target, message).await.map(|()| None),
     }
 }
 

@@ -4,6 +4,8 @@ Usage: receiver.py ADDRESS [PEM]
 
 It prints its ports as one line of JSON, and then one line for each request and mail. With a certificate and its key in
 PEM, it also serves STARTTLS and TLS, with the login ada:secret. It ends with its standard input.
+The mail server refuses the users gone and full at once, and the user unverified after the mail's text. It puts
+the user grey off twice.
 """
 
 import asyncio
@@ -15,7 +17,10 @@ import sys
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword
+from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session
+
+REFUSALS = {"gone": "550 no such user", "full": "452 the mailbox is full"}
+GREYLISTING = iter(2 * ["450 try again later"])
 
 
 def show(value: object) -> None:
@@ -35,10 +40,20 @@ class Webhook(BaseHTTPRequestHandler):
 
 
 class Mailbox:
-    async def handle_DATA(self, _server: SMTP, _session: object, envelope: Envelope) -> str:
+    async def handle_RCPT(self, _server: SMTP, _session: Session, envelope: Envelope, to: str, _options: object) -> str:
+        if refusal := REFUSALS.get(to.split("@")[0]):
+            return refusal
+        if to.startswith("grey@") and (refusal := next(GREYLISTING, None)):
+            return refusal
+        envelope.rcpt_tos.append(to)
+        return "250 OK"
+
+    async def handle_DATA(self, _server: SMTP, session: Session, envelope: Envelope) -> str:
+        if any(to.startswith("unverified@") for to in envelope.rcpt_tos):
+            return "554 an address is not verified"
         mail = email.message_from_bytes(envelope.original_content, policy=email.policy.default)
         headers = {name.lower(): str(text) for name, text in mail.items()}
-        show({"to": envelope.rcpt_tos, "headers": headers, "body": mail.get_content()})
+        show({"helo": session.host_name, "to": envelope.rcpt_tos, "headers": headers, "body": mail.get_content()})
         return "250 OK"
 
 

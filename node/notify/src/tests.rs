@@ -171,3 +171,41 @@ async fn malformed_targets_are_refused() {
     }
     assert_eq!(check(open(), &mail_to("smtps://[::1]", "a@example.com")).await.unwrap(), "a@example.com via [::1]:465");
 }
+
+#[tokio::test]
+async fn a_refused_recipient_keeps_the_mail_from_nobody_else() {
+    let Some(mut receiver) = Receiver::start() else { return };
+    let addresses = |users: &str| Vec::from_iter(users.split(' ').map(|user| format!("{user}@example.com")));
+    let mut target = receiver.mail("smtp");
+    target.to = addresses("gone ada unverified full bob eve");
+    let missed = deliver_to_any(open(), &target, &message(1)).await.unwrap().unwrap();
+    for user in ["ada", "bob", "eve"] {
+        assert_eq!(receiver.next()["to"], json!(addresses(user)));
+    }
+    assert_eq!(missed.deferred, addresses("full"));
+    let causes = ["gone@example.com (", "no such user", "unverified@example.com (", "full@example.com ("];
+    assert!(causes.iter().all(|cause| missed.problem.contains(cause)), "{}", missed.problem);
+
+    target.to = addresses("gone full");
+    assert!(deliver_to_any(open(), &target, &message(1)).await.unwrap_err().to_string().contains("no such user"));
+    target.to = addresses("ada bob");
+    assert_eq!(deliver_to_any(open(), &target, &message(1)).await.unwrap(), None);
+    assert_eq!(receiver.next()["to"], json!(target.to));
+}
+
+#[tokio::test]
+async fn the_greeting_never_names_the_loopback_address_by_default() {
+    let Some(mut receiver) = Receiver::start() else { return };
+    let mut target = receiver.mail("smtp");
+    for (from, helo, expected) in [
+        ("rialto@example.com", None, "example.com"),
+        ("rialto@localhost", None, "rialto.internal"),
+        ("rialto@example.com", Some("out.example.org"), "out.example.org"),
+    ] {
+        (target.from, target.helo) = (Some(from.into()), helo.map(String::from));
+        deliver(open(), &target, &message(1)).await.unwrap();
+        assert_eq!(receiver.next()["helo"], expected);
+    }
+    target.helo = Some("a\r\nRSET".into());
+    assert!(matches!(check(open(), &target).await, Err(Error::Invalid(_))));
+}

@@ -40,6 +40,8 @@ pub struct Notifications {
     senders: BTreeMap<String, (usize, u64)>,
     /// The name of the machine whose disk fills after the faults, and the number of events before that.
     filling: Option<(String, usize)>,
+    /// Whether each message misses one of the target's other recipients.
+    has_dead_recipient: bool,
     bug: Option<DutyBug>,
 }
 
@@ -71,7 +73,12 @@ impl Notifications {
         }
         daemon.due_ms = world.now_ms() + INTERVAL_MS;
         let notifier = daemon.notifier.get_or_insert_with(|| Notifier::new(world.machines[at].id));
-        daemon.unconfirmed.drain(..).for_each(|delivery| notifier.finish(&delivery, Ok(())));
+        for delivery in daemon.unconfirmed.drain(..) {
+            match self.has_dead_recipient {
+                true => notifier.finish_partly(&delivery, "no such user"),
+                false => notifier.finish(&delivery, Ok(())),
+            }
+        }
         let step = notifier.step(&view, world.now_ms(), self.facts[at]);
         for delivery in step.deliveries {
             if self.bug == Some(DutyBug::DropNotifications) {
@@ -122,6 +129,7 @@ impl Part for Notifications {
 
     fn set_up(&mut self, world: &mut World, at: usize) {
         add_target(world, at, CLUSTER, "all", 0);
+        self.has_dead_recipient = world.machines.len().is_multiple_of(2);
     }
 
     fn step(&mut self, world: &mut World) {

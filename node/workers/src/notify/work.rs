@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rialto_node_notify::Missed;
 use rialto_node_runner::{Failure, Name, OrClosed, joined, succeeded, supervise};
 use rialto_operations::notify::{Delivery, Facts, Notifier, Target, orphaned_secrets};
 use rialto_protocol::event::ClientRequest;
@@ -10,8 +11,9 @@ use rialto_protocol::{Brain, Now};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::deferred::Deferred;
 use super::facts::{Disks, is_majority_up, led_voters};
-use super::{delete_secret, deliver};
+use super::{attempt, delete_secret};
 use crate::Context;
 
 /// The time between two steps. It grows in a large cluster, so that they take a small part of the brain's time.
@@ -27,6 +29,7 @@ async fn run(context: &Arc<Context>) -> Result<(), Failure> {
     let mut notifier = Notifier::new(context.me);
     let mut disks = Disks::default();
     let mut deliveries = JoinSet::new();
+    let mut deferred = Deferred::default();
     let mut is_active = false;
     loop {
         let (changed, voters, disk) = (context.handle.cluster_change(), led_voters(context), disks.level);
@@ -64,19 +67,27 @@ async fn run(context: &Arc<Context>) -> Result<(), Failure> {
             is_running = changed, if !step.is_active => if !is_running { return Ok(()) },
             Some(ended) = deliveries.join_next() => {
                 let (delivery, result) = joined(ended)?;
-                notifier.finish(&delivery, result);
+                let located = |problem: String| format!("from {}: {problem}", context.machine);
+                match result {
+                    Ok(Some(missed)) => {
+                        notifier.finish_partly(&delivery, &located(missed.problem));
+                        deferred.add(context, delivery, missed.deferred);
+                    }
+                    other => notifier.finish(&delivery, other.map(drop).map_err(located)),
+                }
             }
         }
     }
 }
 
-async fn perform(context: Arc<Context>, delivery: Delivery) -> (Delivery, Result<(), String>) {
-    let Delivery { scope, secret, message, .. } = &delivery;
-    let (result, target) = (deliver(&context, scope, secret, message).await, &message.target);
+async fn perform(context: Arc<Context>, delivery: Delivery) -> (Delivery, Result<Option<Missed>, String>) {
+    let result = attempt(&context, &delivery, None).await;
+    let Delivery { scope, message, .. } = &delivery;
+    let name = &message.target;
     match &result {
-        Ok(()) => tracing::info!(scope, name = target, id = message.id, "sent a notification"),
-        Err(error) => tracing::warn!(scope, name = target, %error, "cannot send a notification"),
+        Ok(None) => tracing::info!(scope, name, id = message.id, "sent a notification"),
+        Ok(Some(missed)) => tracing::warn!(scope, name, problem = missed.problem, "a notification missed recipients"),
+        Err(error) => tracing::warn!(scope, name, %error, "cannot send a notification"),
     }
-    let result = result.map_err(|error| format!("from {}: {error}", context.machine));
-    (delivery, result)
+    (delivery, result.map_err(|error| error.to_string()))
 }

@@ -53,6 +53,9 @@ pub struct NotifyBody {
     /// The recipients of a mail.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<String>,
+    /// The host name in the greeting to a mail server. The default is the sender's domain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub helo: Option<String>,
     /// Further certificate authorities to trust, in PEM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
@@ -61,7 +64,7 @@ pub struct NotifyBody {
 impl NotifyBody {
     pub fn new(name: impl Into<String>, kind: NotifyKind, url: impl Into<String>) -> Self {
         let (name, url) = (name.into(), url.into());
-        Self { name, kind, url, user: None, password: None, from: None, to: Vec::new(), ca: None }
+        Self { name, kind, url, user: None, password: None, from: None, to: Vec::new(), helo: None, ca: None }
     }
 }
 
@@ -87,7 +90,7 @@ pub struct NotifyRow {
     pub sender: Option<String>,
     /// The time of the last attempt to deliver a message, in RFC 3339. Tests do not count.
     pub attempted_at: Option<String>,
-    /// Why that attempt failed.
+    /// Why that attempt failed, or which recipients it missed.
     pub error: Option<String>,
     /// The number of events that wait for their delivery.
     pub waiting: u32,

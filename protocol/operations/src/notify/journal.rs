@@ -173,6 +173,12 @@ impl Journal {
         self.last = Attempt { number: self.last.number.saturating_add(1), at: now, failures, error };
     }
 
+    /// Records an attempt that has missed some recipients. The entries count as sent, or the others would get them again.
+    pub fn attempted_partly(&mut self, sent: &[(u64, Entry)], problem: &str, now: u64) {
+        self.attempted(sent, None, now);
+        self.last.error = Some(shortened(problem, TEXT_BYTES_MAX));
+    }
+
     /// Drops the events that are too old to deliver, and forgets old incidents until the journal fits into a report.
     pub fn trim(&mut self, now: u64) {
         let overdue = self.entries.values_mut().filter(|entry| now.saturating_sub(entry.at) > GIVE_UP_MS);

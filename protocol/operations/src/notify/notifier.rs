@@ -120,6 +120,15 @@ impl Notifier {
         }
     }
 
+    /// Like [`Notifier::finish`], for a message that has reached only some of its recipients. It counts as delivered,
+    /// and the target shows the problem.
+    pub fn finish_partly(&mut self, delivery: &Delivery, problem: &str) {
+        if let Some(watch) = self.watches.get_mut(&delivery.secret) {
+            watch.is_delivering = false;
+            watch.journal.attempted_partly(&delivery.entries, problem, self.wall);
+        }
+    }
+
     fn advance(&mut self, view: &View<'_>, now_ms: u64, is_active: bool) -> Moment {
         let (first_ms, last_ms) = self.steps_ms.unwrap_or((now_ms, now_ms));
         self.steps_ms = Some((first_ms, now_ms));

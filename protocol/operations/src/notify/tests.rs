@@ -187,3 +187,16 @@ fn a_text_is_one_bounded_line() {
     assert_eq!(shortened("a\r\nBcc: b\u{1b}\u{2028}", 99), "a  Bcc: b  ");
     assert_eq!(shortened("ééééé", 8), "éé...");
 }
+
+#[test]
+fn a_message_that_misses_a_recipient_shows_the_problem_and_is_not_repeated() {
+    let mut bench = Bench::new();
+    bench.is_reachable = false;
+    assert!(!bench.run(20, &[down("m1")]).is_empty());
+    let entries = Vec::from_iter(bench.journal.entries.clone());
+    bench.journal.attempted_partly(&entries, "no such user", bench.now.wall);
+    bench.is_reachable = true;
+    assert!(bench.run(600, &[down("m1")]).is_empty());
+    assert_eq!((bench.journal.last.error.as_deref(), bench.journal.last.failures), (Some("no such user"), 0));
+    assert_eq!(bench.states(60, &[]), [Resolved]);
+}
