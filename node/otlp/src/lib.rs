@@ -10,6 +10,7 @@
 //! | `cursor` | Splits one task's output into lines, and stores the position |
 //! | `spool` | The buffer on disk, and its counts |
 //! | `collector` | The thread that follows the tasks' directories |
+//! | `lanes` | Which tasks' lines wait apart after a refusal, and when they are tried |
 //! | `sender` | Posts the buffered lines to one receiver |
 //!
 //! # Invariants
@@ -19,6 +20,7 @@
 
 mod collector;
 mod cursor;
+mod lanes;
 mod sender;
 mod spool;
 #[cfg(test)]

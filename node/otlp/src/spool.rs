@@ -3,8 +3,10 @@
 //! A segment is the file `NUMBER.NAMESPACE`. It holds the chunks of one namespace, so that a full buffer can drop that
 //! namespace's lines alone. A chunk has its length and its number of lines (four bytes each, little-endian), and its
 //! bytes. Nothing is synced.
+//!
+//! The lines that wait apart from the main queue are in the segments `NUMBER.NAMESPACE.LANE`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -26,29 +28,32 @@ const DISK_PARTS: u64 = 4;
 pub const BATCH_BYTES_MAX: u64 = 1 << 20;
 const SEGMENT_BYTES_MAX: u64 = BATCH_BYTES_MAX / 2;
 const COUNTS_FILE: &str = "counts";
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
-    /// It takes further chunks.
-    Open,
-    /// It is full, or an earlier process may have left a partial chunk at its end.
-    Closed,
-    /// A sender has read it.
-    Taken,
-}
+/// The streams that the receiver had accepted when it last refused a request.
+const STREAMS_FILE: &str = "streams";
 
 struct Segment {
     namespace: String,
+    /// `None` in the main queue.
+    lane: Option<u64>,
     bytes: u64,
-    state: State,
+    /// Whether it takes no further chunks, because a failed write or an earlier process may have left a partial one.
+    is_closed: bool,
+    /// Whether a sender has read it.
+    is_taken: bool,
 }
 
-/// The lines of one request, and the segments that hold them.
+/// A chunk from the buffer.
+pub struct Part {
+    pub namespace: String,
+    pub chunk: Chunk,
+}
+
+/// The lines for one request, and the segments that hold them.
 #[derive(Default)]
 pub struct Batch {
-    pub chunk: Chunk,
+    pub parts: Vec<Part>,
     pub segments: Vec<u64>,
-    /// Whether further lines wait.
+    /// Whether further lines wait in the same queue.
     pub has_more: bool,
 }
 
@@ -72,15 +77,13 @@ impl Spool {
         for entry in fs::read_dir(&dir)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            let Some((Ok(number), namespace)) = name.split_once('.').map(|(one, two)| (one.parse::<u64>(), two)) else {
-                continue;
-            };
+            let Some((number, namespace, lane)) = parse_name(&name) else { continue };
             let bytes = entry.metadata()?.len();
-            segments.insert(number, Segment { namespace: namespace.into(), bytes, state: State::Closed });
+            segments
+                .insert(number, Segment { namespace: namespace.into(), lane, bytes, is_closed: true, is_taken: false });
             counts.buffered_bytes += bytes;
         }
-        let stored = fs::read(dir.join(COUNTS_FILE)).unwrap_or_default();
-        let mut stored = stored.as_chunks::<8>().0.iter().map(|bytes| u64::from_le_bytes(*bytes));
+        let mut stored = read_numbers(&dir.join(COUNTS_FILE)).into_iter();
         for count in [&mut counts.sent_lines, &mut counts.dropped_lines, &mut counts.missed_bytes] {
             *count = stored.next().unwrap_or(0);
         }
@@ -98,30 +101,54 @@ impl Spool {
         let _ = write_at(&self.dir.join(COUNTS_FILE), values.map(u64::to_le_bytes).as_flattened(), 0);
     }
 
-    fn path(&self, number: u64, namespace: &str) -> PathBuf {
-        self.dir.join(format!("{number}.{namespace}"))
+    /// A failure to store them only delays some streams after a restart.
+    pub fn store_streams(&self, streams: &[u64]) {
+        let _ =
+            fs::write(self.dir.join(STREAMS_FILE), Vec::from_iter(streams.iter().flat_map(|one| one.to_le_bytes())));
+    }
+
+    pub fn stored_streams(&self) -> Vec<u64> {
+        read_numbers(&self.dir.join(STREAMS_FILE))
+    }
+
+    /// The lanes that hold lines, each with its namespace.
+    pub fn lanes(&self) -> BTreeSet<(u64, String)> {
+        self.segments.values().filter_map(|segment| Some((segment.lane?, segment.namespace.clone()))).collect()
+    }
+
+    fn path(&self, number: u64, namespace: &str, lane: Option<u64>) -> PathBuf {
+        let lane = lane.map(|lane| format!(".{lane}")).unwrap_or_default();
+        self.dir.join(format!("{number}.{namespace}{lane}"))
+    }
+
+    /// Appends a chunk to the main queue.
+    pub fn append(&mut self, namespace: &str, chunk: &Chunk) {
+        self.append_to(None, namespace, chunk);
     }
 
     /// Appends a chunk. Its lines count as dropped if the disk does not take it.
-    pub fn append(&mut self, namespace: &str, chunk: &Chunk) {
+    pub fn append_to(&mut self, lane: Option<u64>, namespace: &str, chunk: &Chunk) {
         let head = [chunk.bytes.len() as u32, chunk.lines as u32].map(u32::to_le_bytes);
         let bytes = [head.as_flattened(), &chunk.bytes].concat();
         let length = bytes.len() as u64;
-        let last = self.segments.iter().rev().find(|(_, segment)| segment.namespace == namespace);
-        let open = last.filter(|(_, last)| last.state == State::Open && last.bytes + length <= SEGMENT_BYTES_MAX);
+        let last =
+            self.segments.iter().rev().find(|(_, segment)| segment.lane == lane && segment.namespace == namespace);
+        let open =
+            last.filter(|(_, last)| !last.is_closed && !last.is_taken && last.bytes + length <= SEGMENT_BYTES_MAX);
         let (number, offset) = open.map_or((self.next, 0), |(number, segment)| (*number, segment.bytes));
-        let path = self.path(number, namespace);
+        let path = self.path(number, namespace, lane);
         if let Err(error) = write_at(&path, &bytes, offset) {
             match self.segments.get_mut(&number) {
-                Some(segment) => segment.state = State::Closed,
+                Some(segment) => segment.is_closed = true,
                 None => drop(fs::remove_file(path)),
             }
             self.problem = Some(format!("cannot write to the buffer: {error}"));
             self.counts.dropped_lines += chunk.lines;
             return self.store_counts();
         }
+        let bytes = offset + length;
         self.segments
-            .insert(number, Segment { namespace: namespace.into(), bytes: offset + length, state: State::Open });
+            .insert(number, Segment { namespace: namespace.into(), lane, bytes, is_closed: false, is_taken: false });
         self.next = self.next.max(number + 1);
         self.counts.buffered_bytes += length;
         self.filled.notify_one();
@@ -132,27 +159,40 @@ impl Spool {
         self.store_counts();
     }
 
-    /// Reads the oldest segments. They stay until [`Spool::finish`], and a full buffer does not drop them.
-    pub fn take(&mut self) -> io::Result<Batch> {
-        let (mut batch, mut size) = (Batch::default(), 0);
-        for (number, segment) in &self.segments {
+    /// Reads the oldest segments of a lane or of the main queue. Until [`Spool::finish`] or [`Spool::put_back`], they
+    /// stay as they are, and a full buffer does not drop them.
+    pub fn take(&mut self, lane: Option<u64>) -> io::Result<Batch> {
+        let mut batch = Batch::default();
+        let mut size = 0;
+        for (number, segment) in self.segments.iter().filter(|(_, segment)| segment.lane == lane) {
             size += segment.bytes;
             batch.has_more = size > BATCH_BYTES_MAX && !batch.segments.is_empty();
             if batch.has_more {
                 break;
             }
-            read_segment(&self.path(*number, &segment.namespace), &mut batch.chunk)?;
+            let chunks = read_segment(&self.path(*number, &segment.namespace, lane))?;
+            batch.parts.extend(chunks.into_iter().map(|chunk| Part { namespace: segment.namespace.clone(), chunk }));
             batch.segments.push(*number);
         }
-        self.segments.values_mut().take(batch.segments.len()).for_each(|segment| segment.state = State::Taken);
+        self.mark(&batch.segments, true);
         Ok(batch)
+    }
+
+    pub fn put_back(&mut self, segments: &[u64]) {
+        self.mark(segments, false);
+    }
+
+    fn mark(&mut self, segments: &[u64], is_taken: bool) {
+        for number in segments {
+            self.segments.entry(*number).and_modify(|segment| segment.is_taken = is_taken);
+        }
     }
 
     /// Deletes segments, and counts their lines.
     pub fn finish(&mut self, segments: &[u64], sent_lines: u64, dropped_lines: u64) {
         for number in segments {
             if let Some(segment) = self.segments.remove(number) {
-                let _ = fs::remove_file(self.path(*number, &segment.namespace));
+                let _ = fs::remove_file(self.path(*number, &segment.namespace, segment.lane));
                 self.counts.buffered_bytes -= segment.bytes;
             }
         }
@@ -163,36 +203,48 @@ impl Spool {
 
     fn droppable(&self) -> impl Iterator<Item = (u64, &Segment)> {
         let all = self.segments.iter().map(|(number, segment)| (*number, segment));
-        all.filter(|(_, segment)| segment.state != State::Taken)
+        all.filter(|(_, segment)| !segment.is_taken)
     }
 
     fn drop_oldest(&mut self, namespace: &str) {
-        let Some((number, _)) = self.droppable().find(|(_, segment)| segment.namespace == namespace) else { return };
-        let mut dropped = Chunk::default();
-        let _ = read_segment(&self.path(number, namespace), &mut dropped);
-        self.finish(&[number], 0, dropped.lines);
+        let Some((number, oldest)) = self.droppable().find(|(_, segment)| segment.namespace == namespace) else {
+            return;
+        };
+        let dropped = read_segment(&self.path(number, namespace, oldest.lane)).unwrap_or_default();
+        self.finish(&[number], 0, dropped.iter().map(|chunk| chunk.lines).sum());
     }
+}
+
+/// The number, the namespace and the lane in the name of a segment.
+fn parse_name(name: &str) -> Option<(u64, &str, Option<u64>)> {
+    let mut parts = name.splitn(3, '.');
+    Some((parts.next()?.parse().ok()?, parts.next()?, parts.next().map(str::parse).transpose().ok()?))
+}
+
+fn read_numbers(path: &Path) -> Vec<u64> {
+    let stored = fs::read(path).unwrap_or_default();
+    stored.as_chunks::<8>().0.iter().map(|bytes| u64::from_le_bytes(*bytes)).collect()
 }
 
 fn write_at(path: &Path, bytes: &[u8], offset: u64) -> io::Result<()> {
     File::options().write(true).create(true).truncate(false).open(path)?.write_all_at(bytes, offset)
 }
 
-/// Appends a segment's complete chunks to `all`. A missing segment has none.
-fn read_segment(path: &Path, all: &mut Chunk) -> io::Result<()> {
+/// Reads a segment's complete chunks. A missing segment has none.
+fn read_segment(path: &Path) -> io::Result<Vec<Chunk>> {
     let bytes = match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         bytes => bytes?,
     };
+    let mut chunks = Vec::new();
     let mut rest = &bytes[..];
     while let Some((&[a, b, c, d, e, f, g, h], body)) = rest.split_first_chunk::<8>()
         && let Some((chunk, after)) = body.split_at_checked(u32::from_le_bytes([a, b, c, d]) as usize)
     {
-        all.bytes.extend_from_slice(chunk);
-        all.lines += u64::from(u32::from_le_bytes([e, f, g, h]));
+        chunks.push(Chunk { bytes: chunk.into(), lines: u32::from_le_bytes([e, f, g, h]).into() });
         rest = after;
     }
-    Ok(())
+    Ok(chunks)
 }
 
 /// The buffers of all receivers.
@@ -272,6 +324,35 @@ mod tests {
         Chunk { bytes: vec![byte; length], lines: 10 }
     }
 
+    fn joined(batch: &Batch) -> Chunk {
+        let chunks = batch.parts.iter().map(|part| &part.chunk);
+        Chunk {
+            bytes: chunks.clone().flat_map(|one| one.bytes.clone()).collect(),
+            lines: chunks.map(|one| one.lines).sum(),
+        }
+    }
+
+    #[test]
+    fn a_lane_outlasts_a_restart_and_gives_way_in_a_full_buffer() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut spools, id) = opened(dir.path());
+        let spool = spools.all.get_mut(&id).unwrap();
+        spool.append_to(Some(7), "shop", &chunk(1, 2));
+        spool.append("shop", &chunk(2, 2));
+        spool.store_streams(&[8, 9]);
+
+        let (mut spools, id) = opened(dir.path());
+        let spool = spools.all.get_mut(&id).unwrap();
+        assert_eq!((spool.lanes(), spool.stored_streams()), ([(7, "shop".into())].into(), vec![8, 9]));
+        assert_eq!(joined(&spool.take(None).unwrap()), chunk(2, 2));
+        let held = spool.take(Some(7)).unwrap();
+        assert_eq!(joined(&held), chunk(1, 2));
+        spool.put_back(&held.segments);
+        spools.trim(0);
+        assert_eq!(spools.status()[0].counts.dropped_lines, 10);
+        assert!(opened(dir.path()).0.all[&id].lanes().is_empty());
+    }
+
     #[test]
     fn a_full_buffer_drops_and_counts_the_oldest_lines_of_the_largest_namespace() {
         let dir = tempfile::tempdir().unwrap();
@@ -280,7 +361,7 @@ mod tests {
         spool.append("quiet", &chunk(99, 100));
         (0..10).for_each(|number| spool.append("noisy", &chunk(number, 300_000)));
         spools.trim(700_000);
-        let mut kept = spools.all.get_mut(&id).unwrap().take().unwrap().chunk.bytes;
+        let mut kept = joined(&spools.all.get_mut(&id).unwrap().take(None).unwrap()).bytes;
         kept.dedup();
         assert_eq!((kept, spools.status()[0].counts.dropped_lines), (vec![99, 8, 9], 80));
         spools.trim(0);
@@ -295,13 +376,13 @@ mod tests {
         spool.count_missed(7);
         spool.append("shop", &chunk(1, 2));
         spool.append("shop", &chunk(2, 2));
-        File::options().write(true).open(spool.path(0, "shop")).unwrap().set_len(19).unwrap();
+        File::options().write(true).open(spool.path(0, "shop", None)).unwrap().set_len(19).unwrap();
 
         let (mut spools, id) = opened(dir.path());
         let spool = spools.all.get_mut(&id).unwrap();
         spool.append("shop", &chunk(3, 2));
-        let batch = spool.take().unwrap();
-        assert_eq!(batch.chunk, Chunk { bytes: vec![1, 1, 3, 3], lines: 20 });
+        let batch = spool.take(None).unwrap();
+        assert_eq!(joined(&batch), Chunk { bytes: vec![1, 1, 3, 3], lines: 20 });
         spool.finish(&batch.segments, 20, 0);
         let counts = opened(dir.path()).0.status()[0].counts;
         assert_eq!((counts.sent_lines, counts.missed_bytes, counts.buffered_bytes), (20, 7, 0));

@@ -21,11 +21,13 @@ use tokio::net::TcpListener;
 use crate::wire::ExportRequest;
 use crate::{Endpoint, Forwarder, ReceiverId, Status, discard};
 
-/// A receiver that responds with the current `status`, and keeps the lines that it accepts.
+/// A receiver that responds with the current `status`, and keeps the lines that it accepts. A request with the service
+/// `bad` gets `status_of_bad`.
 #[derive(Clone)]
 struct Server {
     url: String,
     status: Arc<AtomicU16>,
+    status_of_bad: Arc<AtomicU16>,
     lines: Arc<Mutex<Vec<String>>>,
 }
 
@@ -33,7 +35,8 @@ impl Server {
     async fn start(status: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/v1/logs", listener.local_addr().unwrap());
-        let server = Self { url, status: Arc::new(status.into()), lines: Arc::default() };
+        let server =
+            Self { url, status: Arc::new(status.into()), status_of_bad: Arc::new(200.into()), lines: Arc::default() };
         let own = server.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -50,7 +53,8 @@ impl Server {
         let (mut body, mut plain) = (vec![0; length.unwrap_or(0)], Vec::new());
         stream.read_exact(&mut body).await?;
         flate2::read::GzDecoder::new(&body[..]).read_to_end(&mut plain)?;
-        let status = if head.contains("x-key: k1") { self.status.load(Ordering::SeqCst) } else { 401 };
+        let status = if plain.windows(5).any(|text| text == b"a.bad") { &self.status_of_bad } else { &self.status };
+        let status = if head.contains("x-key: k1") { status.load(Ordering::SeqCst) } else { 401 };
         if status == 200 {
             let resources = ExportRequest::decode(&plain[..]).unwrap().resource_logs;
             let records = resources.into_iter().flat_map(|one| one.scope_logs).flat_map(|one| one.log_records);
@@ -78,13 +82,13 @@ async fn start(data: &Path, server: &Server, since: u64) -> Forwarder {
     forwarder
 }
 
-/// Creates a task's directory, and a log of the smallest size.
+/// Creates a task's directory, and a log of the smallest size. Its service has the name of its claim.
 fn task(data: &Path, claim: &str, namespace: &str, incarnation: u32) -> (TaskDir, Writer) {
     let dir = TaskDir::at(data.join("executor/tasks").join(claim));
     dir.create().unwrap();
     let plan = format!(
         r#"{{"version": 1, "claim": "{claim}", "cgroup": "", "hostname": "", "image": "host", "command": [],
-            "task": {{"app": {{"namespace": "{namespace}", "name": "a", "generation": 1}}, "service": "s", "slot": "1"}},
+            "task": {{"app": {{"namespace": "{namespace}", "name": "a", "generation": 1}}, "service": "{claim}", "slot": "1"}},
             "environment": {{}}, "limits": {{"pids": 1}}, "etc": "", "hide": [], "bench": "", "log_bytes_max": 0}}"#
     );
     std::fs::write(dir.path().join("plan.json"), plan).unwrap();
@@ -168,4 +172,45 @@ async fn rejected_lines_and_overwritten_output_are_counted() {
     print(&mut log, "next\n");
     assert_eq!(until(&forwarder, |status| status.counts.sent_lines == 1).await.problem, None);
     assert_eq!(server.lines(), ["next"]);
+}
+
+#[tokio::test]
+async fn a_stream_that_is_put_off_delays_no_other_and_loses_nothing() {
+    let data = tempfile::tempdir().unwrap();
+    let server = Server::start(200).await;
+    server.status_of_bad.store(429, Ordering::SeqCst);
+    let mut logs = ["bad", "cc"].map(|claim| task(data.path(), claim, "shop", 0).1);
+    for round in 1..=2 {
+        logs.iter_mut().zip(["bad", "good"]).for_each(|(log, name)| print(log, &format!("{name} {round}\n")));
+        let forwarder = start(data.path(), &server, 0).await;
+        let has_problem = |status: &Status| status.problem.as_deref() == Some("it responds with status 429");
+        until(&forwarder, |status| status.counts.sent_lines == round && has_problem(status)).await;
+        forwarder.stop().await;
+    }
+    server.status_of_bad.store(200, Ordering::SeqCst);
+    let forwarder = start(data.path(), &server, 0).await;
+    let status = until(&forwarder, |status| status.counts.sent_lines == 4).await;
+    assert_eq!(server.lines(), ["good 1", "good 2", "bad 1", "bad 2"]);
+    assert_eq!((status.counts.dropped_lines, status.counts.buffered_bytes, status.problem), (0, 0, None));
+}
+
+#[tokio::test]
+async fn a_rejected_stream_takes_no_lines_of_another_with_it() {
+    let data = tempfile::tempdir().unwrap();
+    let down = Server::start(503).await;
+    down.status_of_bad.store(503, Ordering::SeqCst);
+    // The outage puts both streams into one request.
+    let forwarder = start(data.path(), &down, 0).await;
+    let mut buffered = 0;
+    for claim in ["bad", "cc"] {
+        print(&mut task(data.path(), claim, "shop", 0).1, &format!("{claim}\n"));
+        buffered = until(&forwarder, |status| status.counts.buffered_bytes > buffered).await.counts.buffered_bytes;
+    }
+    forwarder.stop().await;
+    let server = Server::start(200).await;
+    server.status_of_bad.store(400, Ordering::SeqCst);
+    let forwarder = start(data.path(), &server, 0).await;
+    let status = until(&forwarder, |status| status.counts.buffered_bytes == 0).await;
+    assert_eq!((server.lines(), status.counts.dropped_lines), (vec!["cc".to_owned()], 1));
+    assert_eq!(status.problem.as_deref(), Some("it has rejected lines with status 400"));
 }

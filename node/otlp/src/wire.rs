@@ -67,6 +67,19 @@ pub struct AnyValue {
     pub string_value: Option<String>,
 }
 
+/// An [`ExportRequest`] whose records are skipped.
+#[derive(Clone, PartialEq, Message)]
+struct Outline {
+    #[prost(message, repeated, tag = "1")]
+    resource_logs: Vec<ResourceOutline>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ResourceOutline {
+    #[prost(message, optional, tag = "1")]
+    resource: Option<Resource>,
+}
+
 #[derive(Clone, PartialEq, Message)]
 struct ExportResponse {
     #[prost(message, optional, tag = "1")]
@@ -122,6 +135,19 @@ pub fn encode(resource: &Resource, lines: &[Line]) -> Vec<Chunk> {
         }
     }
     chunks
+}
+
+/// Identifies the stream of a chunk: its task, over all attempts.
+pub fn stream_of(chunk: &Chunk) -> u64 {
+    let outline = Outline::decode(&chunk.bytes[..]).unwrap_or_default();
+    let mut resource = outline.resource_logs.into_iter().find_map(|one| one.resource).unwrap_or_default();
+    resource.attributes.retain(|attribute| attribute.key.starts_with("service."));
+    digest(&resource.encode_to_vec())
+}
+
+/// A hash that is the same after a restart.
+pub fn digest(bytes: &[u8]) -> u64 {
+    blake3::hash(bytes).as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
 /// Compresses a request with gzip, which OTLP requires every server to accept.
