@@ -164,7 +164,10 @@ fn a_forwarded_port_reaches_a_private_listener_and_outlasts_its_machine() {
     busy.read_to_end(&mut received).unwrap();
     assert!(received == sent, "{} bytes", received.len());
     assert!(connect(unused).is_err());
-    drop(idle);
+    // A connection beyond the limit is reset, and does not wait for a place.
+    let crowd: Vec<TcpStream> = (0..128).map_while(|_| connect(local).ok()).map(|(stream, _)| stream).collect();
+    assert_eq!(connect(local).map(drop).map_err(|error| error.kind()), Err(std::io::ErrorKind::ConnectionReset));
+    drop((idle, crowd));
 
     let rows = first.ps().unwrap();
     let victim = rows.iter().find(|row| row.slot == "1").and_then(|row| lab.index_of(row.machine.as_ref()?)).unwrap();
@@ -176,5 +179,6 @@ fn a_forwarded_port_reaches_a_private_listener_and_outlasts_its_machine() {
     let has_ended = || process.try_wait().unwrap().ok_or_else(|| format!("{:?}", connect(local).is_ok()));
     until("the command's end", TIMEOUT, has_ended).unwrap();
     let stderr = String::from_utf8(process.wait_with_output().unwrap().stderr).unwrap();
+    assert!(stderr.contains("refusing new connections while 128 are open"), "{stderr}");
     assert!(stderr.contains("port 9 of shop.db.1: nothing listens") && stderr.contains("revoked"), "{stderr}");
 }

@@ -19,7 +19,7 @@ use crate::args::PortForward;
 use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::output::{Output, one_line, report};
 
-/// Further connections wait in the listener's backlog.
+/// Further connections are reset.
 const CONNECTIONS_MAX: usize = 128;
 const BUFFER_BYTES: usize = 32 << 10;
 /// The pause after a failure to accept a connection.
@@ -48,21 +48,33 @@ pub async fn port_forward(client: &Client, out: Output, forward: PortForward) ->
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     out.data(&rows, || rows.iter().map(|row| format!("{} -> {name}:{}\n", row.local, row.port)).collect())?;
     report("forwarding until Ctrl-C");
-    let mut connections = JoinSet::new();
+    let mut connections = JoinSet::<Result<(), Error>>::new();
+    let mut is_refusing = false;
     loop {
         let accepting = select_all(listeners.iter().map(|listener| Box::pin(listener.accept())));
         tokio::select! {
-            (accepted, index, _) = accepting, if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok((stream, _)) => drop(connections.spawn(serve(client.clone(), name.clone(), rows[index].port, stream))),
-                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
-            },
+            // A connection that has ended must free its place before the next one is counted.
+            biased;
+            _ = interrupt.recv() => return Ok(()),
+            _ = terminate.recv() => return Ok(()),
             Some(ended) = connections.join_next() => match ended {
                 Ok(Err(error)) if error.code() == Some(ErrorCode::Unauthorized) => return Err(error.into()),
                 Ok(Err(error)) => report(format!("warning: a connection failed: {}", one_line(&error.to_string()))),
                 _ => {}
             },
-            _ = interrupt.recv() => return Ok(()),
-            _ = terminate.recv() => return Ok(()),
+            (accepted, index, _) = accepting => match accepted {
+                Ok((stream, _)) if connections.len() >= CONNECTIONS_MAX => {
+                    let _ = stream.set_zero_linger();
+                    if !std::mem::replace(&mut is_refusing, true) {
+                        report(format!("warning: refusing new connections while {CONNECTIONS_MAX} are open"));
+                    }
+                }
+                Ok((stream, _)) => {
+                    is_refusing = false;
+                    connections.spawn(serve(client.clone(), name.clone(), rows[index].port, stream));
+                }
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            },
         }
     }
 }
