@@ -21,8 +21,9 @@ pub fn section() -> Section {
             .for_peers()
             .about("Poll a source now. Only a new commit is deployed."),
         post("/v1/hooks/{scope}/{name}", Access::Public, hooks::receive).for_peers().about(
-            "Receive a webhook of GitHub, GitLab or Gitea, and poll the source. `scope` is its namespace. In place of a \
-             token, the request has the header `X-Hub-Signature-256`, `X-Gitea-Signature` or `X-Gitlab-Token`.",
+            "Receive a webhook of GitHub, GitLab, Gitea or Bitbucket, and poll the source. `scope` is its namespace. In \
+             place of a token, the request has the header `X-Hub-Signature-256`, `X-Hub-Signature` with SHA-256, \
+             `X-Gitea-Signature` or `X-Gitlab-Token`.",
         ),
     ];
     Section { name: "Sources", introduction, routes }

@@ -1,4 +1,4 @@
-//! Verifies the webhooks of GitHub, GitLab and Gitea, and passes requests for a poll to the worker.
+//! Verifies the webhooks of GitHub, GitLab, Gitea and Bitbucket, and passes requests for a poll to the worker.
 //!
 //! A webhook only causes a poll. Its body is hashed and never read, so a replayed one is harmless.
 
@@ -41,8 +41,10 @@ enum Proof {
 impl Proof {
     fn of(headers: &HeaderMap) -> Option<Self> {
         let header = |name: &str| headers.get(name).map(|value| value.as_bytes());
-        let github = header("x-hub-signature-256").and_then(|value| value.strip_prefix(b"sha256="));
-        let signature = github.or(header("x-gitea-signature")).map(|hex| Self::Signature(hex.to_ascii_lowercase()));
+        let prefixed = |name: &str| header(name).and_then(|value| value.strip_prefix(b"sha256="));
+        // Bitbucket uses the header in which GitHub sends a SHA-1 signature.
+        let hub = prefixed("x-hub-signature-256").or(prefixed("x-hub-signature"));
+        let signature = hub.or(header("x-gitea-signature")).map(|hex| Self::Signature(hex.to_ascii_lowercase()));
         signature.or(header("x-gitlab-token").map(|token| Self::Token(token.into())))
     }
 
@@ -81,7 +83,10 @@ pub async fn receive(
     body: Body,
 ) -> Answer<SourcePoll> {
     let unsigned = || {
-        let problem = Problem::invalid("the webhook has no X-Hub-Signature-256, X-Gitea-Signature or X-Gitlab-Token");
+        let problem = Problem::invalid(
+            "the webhook has no X-Hub-Signature-256, X-Gitea-Signature or X-Gitlab-Token, and no \
+             X-Hub-Signature with SHA-256",
+        );
         problem.at("headers").hint("enter the source's webhook secret in the repository's settings")
     };
     let refused = || {
@@ -161,9 +166,12 @@ mod tests {
     #[tokio::test]
     async fn each_server_proves_the_secret_in_its_own_way() {
         let github = format!("sha256={SIGNATURE}");
-        for (name, value) in
-            [("x-hub-signature-256", github.as_str()), ("x-gitea-signature", SIGNATURE), ("x-gitlab-token", "Jefe")]
-        {
+        for (name, value) in [
+            ("x-hub-signature-256", github.as_str()),
+            ("x-hub-signature", github.as_str()),
+            ("x-gitea-signature", SIGNATURE),
+            ("x-gitlab-token", "Jefe"),
+        ] {
             assert_eq!(holds(name, value, "Jefe\n", BODY).await, Some(true), "{name}");
             assert_eq!(holds(name, value, "other", BODY).await, Some(false), "{name}");
         }

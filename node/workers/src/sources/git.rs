@@ -21,8 +21,6 @@ const NO_DIRECTORY: i32 = 3;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(200);
 /// The maximum size of a secret, in bytes. All variables must fit in one frame.
 const SECRET_BYTES_MAX: usize = 16 << 10;
-/// The user of a token that names none. GitHub needs this name for some tokens, and other servers accept any.
-const TOKEN_USER: &str = "x-access-token";
 
 /// A commit that has just been fetched.
 #[non_exhaustive]
@@ -72,11 +70,17 @@ fn variables(spec: &SourceSpec, known: Option<&str>, secret: Option<&[u8]>) -> R
         } else {
             let line = text.filter(|text| !text.is_empty() && !text.contains(char::is_control));
             let line = line.ok_or("the secret of an HTTP URL must be one line: TOKEN or USER:TOKEN")?;
-            let (user, token) = line.split_once(':').unwrap_or((TOKEN_USER, line));
+            let (user, token) = line.split_once(':').unwrap_or((token_user(&spec.repo), line));
             all.extend([("HTTP_USER", user), ("HTTP_TOKEN", token)]);
         }
     }
     Ok(all.into_iter().map(|(name, value)| format!("{name}={value}")).collect())
+}
+
+/// The user of a token that names none. Bitbucket and GitHub each need their own name, and other servers accept any.
+fn token_user(url: &str) -> &'static str {
+    let host = url.split_once("://").and_then(|(_, rest)| rest.split(['/', ':']).next());
+    if host.is_some_and(|host| host.eq_ignore_ascii_case("bitbucket.org")) { "x-token-auth" } else { "x-access-token" }
 }
 
 type Found = (Commit, Result<Vec<u8>, String>);
@@ -126,6 +130,7 @@ mod tests {
         };
         assert_eq!(last_two(&https, "t\n").unwrap(), "HTTP_USER=x-access-token HTTP_TOKEN=t");
         assert_eq!(last_two(&https, "ada:t:u").unwrap(), "HTTP_USER=ada HTTP_TOKEN=t:u");
+        assert_eq!(last_two(&spec("https://bitbucket.org/a/b"), "t").unwrap(), "HTTP_USER=x-token-auth HTTP_TOKEN=t");
         assert!(last_two(&ssh, "-----BEGIN KEY-----\nk\n").is_ok());
         for (spec, secret) in [(&https, "a\nhost=other"), (&https, "\n"), (&ssh, "hunter2")] {
             assert!(!last_two(spec, secret).unwrap_err().contains("hunter2"));
