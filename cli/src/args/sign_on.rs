@@ -101,7 +101,7 @@ pub enum SsoRule {
 #[command(after_help = "\
 Examples:
   rialto sso rule add corp --group developers --namespace shop,blog --role deployer
-  rialto sso rule add corp --claim 'email=*@example.org' --namespace shop --role viewer
+  rialto sso rule add google --claim hd=example.org --namespace shop --role viewer
   rialto sso rule add github --claim repository=acme/shop --claim ref=refs/heads/main --role deployer")]
 pub struct AddRule {
     /// Name of the provider.

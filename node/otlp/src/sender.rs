@@ -89,8 +89,8 @@ impl Sender {
         result.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Sends the oldest lines of the main queue, or moves them to lanes. Returns the pause before the next ones, or `None`
-    /// if there were none.
+    /// Sends the oldest lines of the main queue, or moves them to lanes. Returns the pause before the next ones, or
+    /// `None` if there were none.
     async fn send_main(&self, lanes: &mut Lanes) -> io::Result<Option<Duration>> {
         let Batch { parts, segments, has_more } = self.spool(|spool| spool.take(None)).await??;
         succeeded();

@@ -57,7 +57,7 @@ impl Receiver {
                 Some(line) = pasted.recv() => match own(line.trim()) {
                     Some(found) => return (found, None),
                     None if line.trim().is_empty() => {}
-                    None => report("that is not the address of this sign-in; it starts with http://127.0.0.1 or http://localhost"),
+                    None => report("that is not the address of this sign-in; it contains /callback?"),
                 },
                 else => tokio::time::sleep(Duration::from_millis(100)).await,
             }

@@ -173,7 +173,7 @@ impl Journal {
         self.last = Attempt { number: self.last.number.saturating_add(1), at: now, failures, error };
     }
 
-    /// Records an attempt that has missed some recipients. The entries count as sent, or the others would get them again.
+    /// Records an attempt that has missed some recipients. The entries count as sent, so nobody gets them twice.
     pub fn attempted_partly(&mut self, sent: &[(u64, Entry)], problem: &str, now: u64) {
         self.attempted(sent, None, now);
         self.last.error = Some(shortened(problem, TEXT_BYTES_MAX));
