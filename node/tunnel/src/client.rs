@@ -44,12 +44,24 @@ pub struct Settings {
     pub mac: Mac,
     /// The address of the UDP socket. An unspecified address of either family serves IPv4 and IPv6.
     pub listen: SocketAddr,
+    /// The size of the largest packet on the wire, at least 576. Probes may find a smaller one.
+    pub mtu: Option<u32>,
+    /// Whether the kernel and the process hand each other only single packets.
+    pub no_offload: bool,
 }
 
 impl Settings {
     /// The settings for a data directory, with this program.
     pub fn new(data: &Path, device: &str, mac: Mac, listen: SocketAddr) -> Self {
-        Self { dir: directory(data), program: "/proc/self/exe".into(), device: device.into(), mac, listen }
+        Self {
+            dir: directory(data),
+            program: "/proc/self/exe".into(),
+            device: device.into(),
+            mac,
+            listen,
+            mtu: None,
+            no_offload: false,
+        }
     }
 }
 

@@ -59,6 +59,10 @@ pub(crate) struct Setup {
     pub device: String,
     pub mac: Mac,
     pub listen: SocketAddr,
+    #[serde(default)]
+    pub mtu: Option<u32>,
+    #[serde(default)]
+    pub no_offload: bool,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,6 +19,8 @@ const GSO_NONE: u8 = 0;
 const GSO_TCPV4: u8 = 1;
 const TCP: u8 = 6;
 const DONT_FRAGMENT: [u8; 2] = [0x40, 0];
+const MORE_FRAGMENTS: u16 = 0x2000;
+const OFFSET_BITS: u16 = 0x1fff;
 /// Offsets in a TCP header.
 const SEQUENCE: usize = 4;
 const FLAGS: usize = 13;
@@ -32,27 +34,84 @@ pub fn destination(frame: &[u8]) -> Option<Mac> {
     (frame.get(PREFIX - 2..PREFIX)? == ETHERTYPE_IPV4).then(|| std::array::from_fn(|at| frame[VIRTIO + at]))
 }
 
+/// Returns the size of the largest packet in a frame.
+pub(crate) fn packet_size(frame: &[u8]) -> usize {
+    let Some((prefix, packet)) = frame.split_at_checked(PREFIX) else { return 0 };
+    match tcp_headers(packet).filter(|_| prefix[1] != GSO_NONE) {
+        Some((_, headers)) => packet.len().min(headers + usize::from(u16::from_ne_bytes([prefix[4], prefix[5]]))),
+        None => packet.len(),
+    }
+}
+
 /// Passes each packet of a frame to `each`, with complete checksums. It overwrites the frame. `None` means a malformed frame.
-pub fn split(frame: &mut [u8], mut each: impl FnMut(&[u8])) -> Option<()> {
+pub fn split(frame: &mut [u8], each: impl FnMut(&[u8])) -> Option<()> {
+    split_within(frame, usize::MAX, &mut 0, each)
+}
+
+/// Like [`split`], but no packet exceeds `limit`, which must leave room behind the headers. TCP gets smaller segments, and
+/// other packets become fragments. `last_id` numbers those that had no ID of their own.
+pub(crate) fn split_within(
+    frame: &mut [u8],
+    limit: usize,
+    last_id: &mut u16,
+    mut each: impl FnMut(&[u8]),
+) -> Option<()> {
     let (prefix, packet) = frame.split_at_mut_checked(PREFIX)?;
     let field = |at: usize| usize::from(u16::from_ne_bytes([prefix[at], prefix[at + 1]]));
     if !(HEADER_MIN..=u16::MAX.into()).contains(&packet.len()) || packet[0] >> 4 != 4 {
         return None;
     }
-    if prefix[1] == GSO_NONE {
-        if prefix[0] & NEEDS_CHECKSUM != 0 {
-            let covered = packet.get_mut(field(6).checked_sub(ETHERNET)?..)?;
-            // To UDP, zero means that there is no checksum.
-            let checksum = Some(!fold(sum(covered))).filter(|checksum| *checksum != 0).unwrap_or(u16::MAX);
-            covered.get_mut(field(8)..field(8) + 2)?.copy_from_slice(&checksum.to_ne_bytes());
-        }
-        each(packet);
-        return Some(());
+    if prefix[1] != GSO_NONE {
+        return if prefix[1] == GSO_TCPV4 { segment(packet, field(4), limit, each) } else { None };
     }
-    let ((ip, headers), size, total) = (tcp_headers(packet)?, field(4), packet.len());
-    if prefix[1] != GSO_TCPV4 || size == 0 {
+    if prefix[0] & NEEDS_CHECKSUM != 0 {
+        let covered = packet.get_mut(field(6).checked_sub(ETHERNET)?..)?;
+        // To UDP, zero means that there is no checksum.
+        let checksum = Some(!fold(sum(covered))).filter(|checksum| *checksum != 0).unwrap_or(u16::MAX);
+        covered.get_mut(field(8)..field(8) + 2)?.copy_from_slice(&checksum.to_ne_bytes());
+    }
+    if packet.len() <= limit {
+        each(packet);
+        Some(())
+    } else if joinable(packet).is_some() {
+        segment(packet, limit, limit, each)
+    } else {
+        fragment(packet, limit, last_id, each)
+    }
+}
+
+/// Cuts a packet into fragments. They travel inside the tunnel, so no router sees them, and the flag that forbids them
+/// can be ignored.
+fn fragment(packet: &mut [u8], limit: usize, last_id: &mut u16, mut each: impl FnMut(&[u8])) -> Option<()> {
+    let (ip, total) = (usize::from(packet[0] & 0xf) * 4, packet.len());
+    let size = limit.checked_sub(ip)? / 8 * 8;
+    if ip < HEADER_MIN || size == 0 {
         return None;
     }
+    let mut template = [0; 60];
+    template[..ip].copy_from_slice(&packet[..ip]);
+    if packet[6..8] == DONT_FRAGMENT {
+        *last_id = last_id.wrapping_add(1);
+        template[4..6].copy_from_slice(&last_id.to_be_bytes());
+    }
+    // The packet may be a fragment itself.
+    let first = u16::from_be_bytes([packet[6], packet[7]]) & (MORE_FRAGMENTS | OFFSET_BITS);
+    for offset in (0..total - ip).step_by(size) {
+        let end = total.min(offset + ip + size);
+        let position = (first + (offset / 8) as u16) | if end < total { MORE_FRAGMENTS } else { 0 };
+        let piece = &mut packet[offset..end];
+        piece[..ip].copy_from_slice(&template[..ip]);
+        piece[6..8].copy_from_slice(&position.to_be_bytes());
+        finish_ip_header(piece, ip);
+        each(piece);
+    }
+    Some(())
+}
+
+/// Cuts a TCP packet into packets of at most `limit` bytes, with at most `payload` bytes of payload.
+fn segment(packet: &mut [u8], payload: usize, limit: usize, mut each: impl FnMut(&[u8])) -> Option<()> {
+    let ((ip, headers), total) = (tcp_headers(packet)?, packet.len());
+    let size = Some(payload.min(limit.checked_sub(headers)?)).filter(|size| *size > 0)?;
     let mut template = [0; 120];
     template[..headers].copy_from_slice(&packet[..headers]);
     let (id, sequence) = (u16::from_be_bytes([packet[4], packet[5]]), sequence(&packet[ip..]));
@@ -73,6 +132,12 @@ pub fn split(frame: &mut [u8], mut each: impl FnMut(&[u8])) -> Option<()> {
         each(segment);
     }
     Some(())
+}
+
+/// Passes each packet of a joined frame to `write`, as a frame of its own. `None` means that the frame was not joined.
+pub(crate) fn separate(frame: &[u8], mut write: impl FnMut(&[u8])) -> Option<()> {
+    let ethernet = frame.get(VIRTIO..PREFIX).filter(|_| frame[1] == GSO_TCPV4)?;
+    split(&mut frame.to_vec(), |packet| write(&[&[0; VIRTIO], ethernet, packet].concat()))
 }
 
 /// Joins consecutive packets of one TCP connection into one frame. A sender's frame arrives in one piece, so one is enough.
@@ -180,11 +245,11 @@ fn fold(mut sum: u64) -> u16 {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// A frame whose sequence number wraps, for packets of 100 bytes of payload.
-    fn frame(payload: usize) -> Vec<u8> {
+    pub fn frame(payload: usize) -> Vec<u8> {
         let mut frame = vec![NEEDS_CHECKSUM, GSO_TCPV4];
         frame.extend([54_u16, 100, 34, 16].map(u16::to_ne_bytes).as_flattened());
         frame.extend([[2; 6], [1; 6]].as_flattened().iter().chain(&ETHERTYPE_IPV4));
@@ -194,7 +259,7 @@ mod tests {
         frame
     }
 
-    fn packets(mut frame: Vec<u8>) -> Vec<Vec<u8>> {
+    pub fn packets(mut frame: Vec<u8>) -> Vec<Vec<u8>> {
         let mut packets = Vec::new();
         split(&mut frame, |packet| packets.push(packet.to_vec())).unwrap();
         packets
@@ -220,6 +285,41 @@ mod tests {
         assert_eq!(packets(joined.clone()), parts);
         // The example of RFC 1071.
         assert_eq!(fold(sum(&[0, 1, 0xf2, 3, 0xf4, 0xf5, 0xf6, 0xf7])).to_ne_bytes(), [0xdd, 0xf2]);
+    }
+
+    fn within(mut frame: Vec<u8>, limit: usize) -> Vec<Vec<u8>> {
+        let mut packets = Vec::new();
+        split_within(&mut frame, limit, &mut 6, |packet| packets.push(packet.to_vec())).unwrap();
+        assert!(packets.iter().all(|packet| packet.len() <= limit && fold(sum(&packet[..20])) == 0xffff));
+        packets
+    }
+
+    #[test]
+    fn a_limit_gives_tcp_smaller_segments() {
+        let single = join(&packets(frame(100)), |_| 1).remove(0);
+        for (whole, count) in [(frame(251), 5), (single, 2)] {
+            assert_eq!(packet_size(&whole), 140);
+            let parts = within(whole.clone(), 100);
+            let [joined] = &join(&parts, |_| 1)[..] else { panic!("not one frame") };
+            assert_eq!((parts.len(), &joined[64..]), (count, &whole[64..]));
+        }
+    }
+
+    #[test]
+    fn a_limit_cuts_other_packets_into_fragments() {
+        // The ID and the position of a datagram that forbids fragments, and of a fragment in the middle of one.
+        for (before, expected) in [
+            ([0, 0, 0x40, 0], [[0, 7, 0x20, 0], [0, 7, 0x20, 10], [0, 7, 0, 20]]),
+            ([1, 2, 0x20, 5], [[1, 2, 0x20, 5], [1, 2, 0x20, 15], [1, 2, 0x20, 25]]),
+        ] {
+            let mut whole = frame(180);
+            whole[..VIRTIO].fill(0);
+            whole[PREFIX + 4..][..4].copy_from_slice(&before);
+            whole[PREFIX + 9] = 17;
+            let parts = within(whole.clone(), 105);
+            assert_eq!(parts.iter().map(|part| &part[4..8]).collect::<Vec<_>>(), expected);
+            assert_eq!(parts.iter().flat_map(|part| part[20..].to_vec()).collect::<Vec<_>>(), whole[PREFIX + 20..]);
+        }
     }
 
     #[test]

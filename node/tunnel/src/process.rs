@@ -6,11 +6,13 @@
 //! |---|---|
 //! | `events` | Waits for descriptors, and for changes of the machine's addresses |
 //! | `engine` | Moves packets between the device and the links, as `rialto-paths` decides |
+//! | `device` | Writes to the device |
 //! | `sessions` | WireGuard |
 //! | `links` | Collects outgoing datagrams in batches |
 //! | `udp`, `tcp` | The two kinds of links |
 //! | `tally` | The counters |
 
+mod device;
 mod engine;
 mod events;
 mod links;
@@ -108,7 +110,7 @@ impl Server {
             return Err(io::Error::other("the daemon sent no socket and no device"));
         };
         let (poller, started) = (Rc::new(Poller::new()?), Instant::now());
-        let mut engine = Engine::new((&table, setup.mac), legacy, socket.into(), poller.clone())?;
+        let mut engine = Engine::new((&table, &setup), legacy, socket.into(), poller.clone())?;
         engine.set_device(device.into())?;
         control.set_nonblocking(true)?;
         poller.add(&control, Source::Control)?;

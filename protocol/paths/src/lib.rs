@@ -6,7 +6,7 @@
 //! | When | Call |
 //! |---|---|
 //! | The daemon sends a table | [`Paths::configure`] |
-//! | Packets are ready for a peer | [`Paths::send`] |
+//! | Packets are ready for a peer | [`Paths::send`], then [`Paths::fit`] |
 //! | A session accepted a packet | [`Paths::received`] |
 //! | A packet asks to be relayed | [`Paths::forward`] |
 //! | A TCP connection is accepted, or ends | [`Paths::accepted`], [`Paths::closed`] |
@@ -28,6 +28,7 @@ mod probe;
 mod receive;
 mod relays;
 mod step;
+mod width;
 
 use std::net::{IpAddr, SocketAddr};
 

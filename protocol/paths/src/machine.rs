@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::pair::{Pair, Reason, Route, Via, within};
 use crate::relays::Relays;
+use crate::width::LEVEL_SHIFT;
 use crate::{
     Action, Hop, Id, Learned, Link, Local, MAX_ADDRESSES, MS, Micros, Peer, Published, RELAYS, SECOND, Status,
 };
@@ -42,6 +43,7 @@ pub struct Paths {
     move_at: Option<Micros>,
     /// The last number of a connection or a route.
     serial: u64,
+    pub(crate) packet_limit: Option<usize>,
 }
 
 impl Paths {
@@ -272,7 +274,7 @@ impl Paths {
             }
         }
         let index = pair.routes.len();
-        pair.routes.push(Route::new(via, self.next_number() as u32, self.estimate(via), now));
+        pair.routes.push(Route::new(via, self.next_number() as u32 % (1 << LEVEL_SHIFT), self.estimate(via), now));
         &mut pair.routes[index]
     }
 

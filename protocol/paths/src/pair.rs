@@ -4,6 +4,7 @@
 
 use std::net::SocketAddr;
 
+use crate::width::Width;
 use crate::{Hop, Id, Link, MS, Micros, SECOND, Status};
 
 /// While packets are sent, probes follow them at this interval.
@@ -83,13 +84,26 @@ pub(crate) struct Route {
     pub heard: Option<Micros>,
     /// When either end last had it as its current route, or when it was added.
     pub chosen: Micros,
+    pub width: Width,
 }
 
 impl Route {
     pub fn new(via: Via, number: u32, estimate: Option<Micros>, now: Micros) -> Route {
         let (round_trip, least) = (estimate.unwrap_or(FIRST_ROUND_TRIP), Micros::MAX);
         let (dialled, probed, asked, confirmed, heard) = Default::default();
-        Route { via, number, dialled, round_trip, least, probed, asked, confirmed, heard, chosen: now }
+        Route {
+            via,
+            number,
+            dialled,
+            round_trip,
+            least,
+            probed,
+            asked,
+            confirmed,
+            heard,
+            chosen: now,
+            width: Width::UNTRIED,
+        }
     }
 
     pub fn answered(&mut self, sent: Micros, now: Micros) {

@@ -11,8 +11,8 @@
 //! | 1 + 18 n | The address from which the answered probe came, if any |
 //! | 1 + 18 n | The sender's addresses |
 //!
-//! An address is 16 bytes of IPv6, or of mapped IPv4, and a port. Unknown flags and further bytes are left to later
-//! versions.
+//! An address is 16 bytes of IPv6, or of mapped IPv4, and a port. Unknown flags are left to later versions, and further
+//! bytes are padding.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -45,6 +45,11 @@ pub fn is_probe(payload: &[u8]) -> bool {
 
 impl Probe {
     pub fn encode(&self) -> Vec<u8> {
+        self.padded(0)
+    }
+
+    /// Encodes the probe in at least `size` bytes.
+    pub fn padded(&self, size: usize) -> Vec<u8> {
         let mut bytes = vec![0; HEADER];
         (bytes[0], bytes[9]) = (0x45, PROTOCOL);
         bytes.push((u8::from(self.answer) * ANSWER) | (u8::from(self.in_use) * IN_USE) | (u8::from(self.call) * CALL));
@@ -60,6 +65,7 @@ impl Probe {
                 bytes.extend(address.port().to_be_bytes());
             }
         }
+        bytes.resize(size.max(bytes.len()), 0);
         let length = bytes.len() as u16;
         bytes[2..4].copy_from_slice(&length.to_be_bytes());
         bytes

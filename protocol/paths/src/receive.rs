@@ -101,6 +101,9 @@ impl Paths {
     }
 
     fn learn(&mut self, peer: Id, pair: &mut Pair, via: Via, probe: Probe, now: Micros) {
+        if probe.answer {
+            pair.measured(probe.route);
+        }
         let answered = pair.routes.iter_mut().find(|route| probe.answer && route.number == probe.route);
         if let Some(route) = answered {
             route.answered(probe.sent, now);

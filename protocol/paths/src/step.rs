@@ -83,6 +83,7 @@ impl Paths {
         self.search(id, &mut pair, wanted, agenda);
         self.check(id, &mut pair, wanted, agenda);
         self.repeat_probe(id, &mut pair, agenda);
+        self.check_width(id, &mut pair, agenda);
         if wanted {
             self.shake_hands(id, &mut pair, agenda);
         }
@@ -154,6 +155,13 @@ impl Paths {
         if pair.troubled(now) && !pair.failed(now) && agenda.due(probed + REPEAT) {
             self.send_probe(id, pair, via, false, now);
             agenda.due(now + REPEAT);
+        }
+    }
+
+    fn check_width(&mut self, id: Id, pair: &mut Pair, agenda: &mut Agenda) {
+        if pair.current().and_then(|route| route.width.due_at(pair.retry())).is_some_and(|at| agenda.due(at)) {
+            self.measure(id, pair, agenda.now);
+            agenda.due(agenda.now + pair.retry());
         }
     }
 

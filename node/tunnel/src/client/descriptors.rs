@@ -46,7 +46,6 @@ fn attach(tun: &File, name: &str, mac: Mac) -> io::Result<()> {
     unsafe {
         request.ifr_ifru.ifru_flags = (libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR) as _;
         Errno::result(libc::ioctl(tun, libc::TUNSETIFF, &raw mut request))?;
-        Errno::result(libc::ioctl(tun, libc::TUNSETOFFLOAD, libc::c_ulong::from(libc::TUN_F_CSUM | libc::TUN_F_TSO4)))?;
         // Setting the MAC address of an existing device would delete its neighbours.
         if is_new {
             let sa_data = std::array::from_fn(|at| mac.get(at).map_or(0, |byte| *byte as _));
@@ -61,6 +60,14 @@ fn attach(tun: &File, name: &str, mac: Mac) -> io::Result<()> {
         // This comes last, so that a failure leaves no unfinished device.
         Errno::result(libc::ioctl(tun, libc::TUNSETPERSIST, libc::c_ulong::from(true)))?;
     }
+    Ok(())
+}
+
+/// Sets whether the kernel leaves checksums and the splitting of TCP packets to the device's reader.
+pub(super) fn set_offload(device: &OwnedFd, has_offload: bool) -> io::Result<()> {
+    let features = if has_offload { libc::TUN_F_CSUM | libc::TUN_F_TSO4 } else { 0 };
+    // SAFETY: the call takes an integer.
+    Errno::result(unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETOFFLOAD, libc::c_ulong::from(features)) })?;
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use rialto_primitives::Backoff;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep_until};
 
-use super::descriptors::{open_device, open_socket};
+use super::descriptors::{open_device, open_socket, set_offload};
 use super::link::Link;
 use super::{Settings, Shared, Status};
 use crate::control::{Command, Notice, Setup, State};
@@ -65,8 +65,8 @@ impl Drop for Supervisor {
 
 impl Supervisor {
     pub fn new(shared: Arc<Shared>, connections: Receiver<TcpStream>, probes: Receiver<Vec<MachineId>>) -> Self {
-        let Settings { device, mac, listen, .. } = shared.settings.clone();
-        let setup = Setup { device, mac, listen };
+        let Settings { device, mac, listen, mtu, no_offload, .. } = shared.settings.clone();
+        let setup = Setup { device, mac, listen, mtu, no_offload };
         Self {
             shared,
             connections,
@@ -138,9 +138,11 @@ impl Supervisor {
         if self.needs_repair() && Instant::now() >= self.next_attempt {
             let repaired = match &mut self.process {
                 Some(process) if !process.is_outdated => {
-                    open_device(&self.setup.device, self.setup.mac).map(|device| {
+                    open_device(&self.setup.device, self.setup.mac).and_then(|device| {
+                        set_offload(&device, !self.setup.no_offload)?;
                         process.link.send(&Command::Device, vec![device]);
                         (process.state.has_device, process.device) = (true, if_nametoindex(&*self.setup.device).ok());
+                        Ok(())
                     })
                 }
                 _ => self.start(table.clone()).await,
@@ -182,6 +184,8 @@ impl Supervisor {
         }
         let socket = socket.map_or_else(|| open_socket(setup.listen), Ok)?;
         let device = device.map_or_else(|| open_device(&setup.device, setup.mac), Ok)?;
+        // The process reports a device that has just been deleted, and then gets a new one.
+        let _ = set_offload(&device, !setup.no_offload);
         let takes_over = legacy.is_some();
         link.send(&Command::Start { setup: setup.clone(), table, legacy }, vec![socket, device]);
         let process = Process::new(link, setup, false).await.map_err(io::Error::other)?;

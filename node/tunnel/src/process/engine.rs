@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, Read};
 use std::net::UdpSocket;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
@@ -11,13 +11,14 @@ use rialto_paths::{Action, Hop, Id, Link, Local, Micros, Packet, Paths, Status, 
 use socket2::Socket;
 
 use super::SECOND;
+use super::device::deliver;
 use super::events::{Poller, Source};
 use super::links::{Links, Origin};
-use super::sessions::{OVERHEAD, Opened, Sender, Sessions, is_message};
+use super::sessions::{OVERHEAD, Opened, PADDING, Sender, Sessions, is_message, sealed_length};
 use super::tally::{Reason, Tally};
 use super::tcp::Connections;
 use super::udp::Udp;
-use crate::control::{Legacy, State};
+use crate::control::{Legacy, Setup, State};
 use crate::offload::{self, Coalescer, FRAME_MAX};
 use crate::table::{Announcement, Counters, Mac, MachineId, Path, Report, Table};
 use crate::wire::{self, DATAGRAM_MAX, RELAY_HEADER};
@@ -32,6 +33,8 @@ const WAITING_MAX: usize = 512;
 const WAITING_BYTES_MAX: usize = 1 << 20;
 const WAITING_PER_PEER_MAX: usize = 64;
 const WAITING_TIME_MAX: Micros = 5 * SECOND;
+/// The most bytes that surround a packet on the wire: IPv6, UDP, the relay header and the encryption.
+const HEADERS_MAX: usize = 40 + 8 + RELAY_HEADER + OVERHEAD;
 
 pub(super) struct Engine {
     /// The time of the present event.
@@ -46,6 +49,10 @@ pub(super) struct Engine {
     /// Absent after it was deleted.
     device: Option<File>,
     coalescer: Coalescer,
+    /// Whether received packets are joined for the device.
+    has_offload: bool,
+    /// The ID of the last packet that was cut into fragments.
+    fragment_id: u16,
     waiting: VecDeque<(Id, Micros, Vec<u8>)>,
     /// The sender of the last task packet in this round. `paths` need not hear of each.
     last_sender: Option<(Id, Hop)>,
@@ -57,7 +64,7 @@ pub(super) struct Engine {
 
 impl Engine {
     pub fn new(
-        (table, mac): (&Table, Mac),
+        (table, setup): (&Table, &Setup),
         legacy: Option<Box<Legacy>>,
         socket: UdpSocket,
         poller: Rc<Poller>,
@@ -65,24 +72,29 @@ impl Engine {
         let (me, left) = (wire::id(&table.me), legacy.as_deref());
         let tally = Rc::new(Tally::continuing(left.map_or(&Counters::default(), |left| &left.counters)));
         poller.add(&socket, Source::Udp)?;
-        let udp = Udp::new(socket, left.map_or(&[], |left| &left.sources))?;
+        let udp = Udp::new(socket, left.map_or(&[], |left| &left.sources), !setup.no_offload)?;
         let mut engine = Self {
             now: 0,
             me,
-            mac,
+            mac: setup.mac,
             members: BTreeMap::new(),
             by_mac: BTreeMap::new(),
             paths: Paths::new(me),
             sessions: Sessions::new(left.map(|left| left.secret))?,
-            links: Links::new(me, udp, Connections::new(poller.clone()), tally.clone()),
+            links: Links::new(me, udp, Connections::new(poller.clone(), setup.mtu), tally.clone()),
             device: None,
             coalescer: Coalescer::default(),
+            has_offload: !setup.no_offload,
+            fragment_id: 0,
             waiting: VecDeque::new(),
             last_sender: None,
             has_news: false,
             poller,
             tally,
         };
+        if let Some(mtu) = setup.mtu {
+            engine.paths.limit_packets((mtu as usize).saturating_sub(HEADERS_MAX) / PADDING * PADDING);
+        }
         engine.set_table(table);
         if let Some(legacy) = legacy {
             engine.paths.restore(legacy.learned, 0);
@@ -161,12 +173,13 @@ impl Engine {
         let peer = *self.by_mac.get(&mac).ok_or(Reason::NoPath)?;
         let Some(hop) = self.paths.send(peer, self.now) else { return self.hold(peer, frame) };
         let session = self.sessions.established(peer).ok_or(Reason::NoPath)?;
-        let sent = offload::split(frame, |packet| {
+        let limit = self.paths.fit(peer, offload::packet_size(frame), self.now);
+        let sent = offload::split_within(frame, limit, &mut self.fragment_id, |packet| {
             // A task must not be able to send a probe.
-            if RELAY_HEADER + OVERHEAD + packet.len() > DATAGRAM_MAX || is_probe(packet) {
+            if RELAY_HEADER + sealed_length(packet) > DATAGRAM_MAX || is_probe(packet) {
                 return self.tally.dropped(Reason::Malformed, 1);
             }
-            session.seal(packet, self.links.message(peer, hop, packet.len() + OVERHEAD));
+            session.seal(packet, self.links.message(peer, hop, sealed_length(packet)));
             self.tally.sent.add(packet);
         });
         sent.ok_or(Reason::Malformed)
@@ -268,7 +281,11 @@ impl Engine {
             Opened::Packet(peer, probe) if is_probe(probe) => (peer, Packet::Probe(probe), None),
             Opened::Packet(peer, packet) => {
                 let (_, sender) = self.members.get(&peer).ok_or(Reason::Unknown)?;
-                self.coalescer.push(*sender, self.mac, packet, |frame| deliver(&mut self.device, frame, &self.tally));
+                self.coalescer
+                    .push(*sender, self.mac, packet, |frame| deliver(self.device.as_mut(), frame, &self.tally));
+                if !self.has_offload {
+                    self.coalescer.flush(|frame| deliver(self.device.as_mut(), frame, &self.tally));
+                }
                 self.tally.received.add(packet);
                 if self.last_sender.replace((peer, hop)) == Some((peer, hop)) {
                     return Ok(());
@@ -310,7 +327,7 @@ impl Engine {
                 }
                 Action::Probe { peer, hop, payload } => {
                     if let Some(session) = self.sessions.established(peer) {
-                        session.seal(&payload, self.links.message(peer, hop, payload.len() + OVERHEAD));
+                        session.seal(&payload, self.links.message(peer, hop, sealed_length(&payload)));
                     }
                 }
                 Action::Ready(peer) => {
@@ -352,7 +369,7 @@ impl Engine {
         }
         self.act();
         self.links.flush();
-        self.coalescer.flush(|frame| deliver(&mut self.device, frame, &self.tally));
+        self.coalescer.flush(|frame| deliver(self.device.as_mut(), frame, &self.tally));
         self.last_sender = None;
         std::mem::take(&mut self.has_news)
     }
@@ -393,13 +410,5 @@ impl Engine {
         descriptors.extend(self.device.as_ref().map(File::try_clone).transpose()?.map(OwnedFd::from));
         let (secret, learned, sources) = (self.sessions.secret(), self.paths.learned(), self.links.udp.pinned());
         Ok((Legacy { secret, learned, sources, counters: self.tally.counters() }, descriptors))
-    }
-}
-
-fn deliver(device: &mut Option<File>, frame: &[u8], tally: &Tally) {
-    match device.as_mut().map(|device| device.write(frame).map_err(|error| error.kind())) {
-        Some(Ok(_)) => {}
-        Some(Err(ErrorKind::WouldBlock)) => tally.dropped(Reason::Overflow, 1),
-        _ => tally.dropped(Reason::NoPath, 1),
     }
 }

@@ -19,9 +19,12 @@ use rialto_paths::{Id, Micros};
 use super::SECOND;
 use super::tally::Reason;
 use crate::table::Key;
+use crate::wire::DATAGRAM_MAX;
 
 /// The bytes that encryption adds to a packet.
 pub(super) const OVERHEAD: usize = 32;
+/// WireGuard pads a packet to a multiple of this, which hides its exact length. The library leaves that to its user.
+pub(super) const PADDING: usize = 16;
 /// The longest message of a handshake.
 const HANDSHAKE_MAX: usize = 148;
 /// Beyond this many initiations in a second, a sender must prove its address with a cookie.
@@ -67,9 +70,15 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// `message` has [`OVERHEAD`] bytes more than `packet`.
+    /// `message` has the [`sealed_length`] of `packet`, which is at most [`DATAGRAM_MAX`].
     pub fn seal(&mut self, packet: &[u8], message: &mut [u8]) {
-        self.tunn.encapsulate(packet, message);
+        if packet.len().is_multiple_of(PADDING) {
+            self.tunn.encapsulate(packet, message);
+        } else {
+            let mut padded = [0; DATAGRAM_MAX];
+            padded[..packet.len()].copy_from_slice(packet);
+            self.tunn.encapsulate(&padded[..message.len() - OVERHEAD], message);
+        }
     }
 
     fn is_established(&self) -> bool {
@@ -277,6 +286,11 @@ impl Sessions {
     }
 }
 
+/// The length of the message that carries this packet.
+pub(super) fn sealed_length(packet: &[u8]) -> usize {
+    packet.len().next_multiple_of(PADDING) + OVERHEAD
+}
+
 /// Whether the bytes have the type and the length of one of WireGuard's messages.
 pub(super) fn is_message(bytes: &[u8]) -> bool {
     Tunn::parse_incoming_packet(bytes).is_ok()
@@ -343,7 +357,8 @@ mod tests {
         assert_eq!(open(&mut one, &response, 0), Err(Reason::Replayed));
 
         let [message, later] = [(); 2].map(|()| {
-            let mut message = [0; PACKET.len() + OVERHEAD];
+            let mut message = [0; 64];
+            assert_eq!(sealed_length(&PACKET), message.len());
             one.established(2).unwrap().seal(&PACKET, &mut message);
             message
         });

@@ -15,7 +15,7 @@ use super::SECOND;
 use super::events::{Poller, Source};
 use super::tally::Reason;
 use super::udp::set_option;
-use crate::client::PREAMBLE;
+use crate::client::{MTU, PREAMBLE};
 use crate::wire::Deframer;
 
 const CONNECTIONS_MAX: usize = 4_000;
@@ -25,6 +25,8 @@ const AUTHENTICATION_TIMEOUT: Micros = 10 * SECOND;
 /// The most bytes that wait for one connection here, and in the kernel. More would only delay the probes.
 const QUEUE_MAX: usize = 256 << 10;
 const UNSENT_MAX: i32 = 64 << 10;
+/// The bytes of the headers of IPv6 and TCP.
+const HEADERS: u32 = 60;
 /// The kernel ends a connection whose other end is silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
@@ -42,15 +44,18 @@ struct Connection {
 pub(super) struct Connections {
     all: BTreeMap<u64, Connection>,
     poller: Rc<Poller>,
+    mtu: Option<u32>,
 }
 
 impl Connections {
-    pub fn new(poller: Rc<Poller>) -> Self {
-        Self { all: BTreeMap::new(), poller }
+    pub fn new(poller: Rc<Poller>, mtu: Option<u32>) -> Self {
+        Self { all: BTreeMap::new(), poller, mtu }
     }
 
     pub fn dial(&mut self, number: u64, address: SocketAddr) -> io::Result<()> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+        // An accepted connection has this limit from the mesh's listener.
+        socket.set_tcp_mss(self.mtu.unwrap_or(MTU).saturating_sub(HEADERS))?;
         match socket.connect(&address.into()) {
             Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
             _ => self.add(number, socket, address.ip(), None),

@@ -24,16 +24,20 @@ pub(super) struct Udp {
 }
 
 impl Udp {
-    pub fn new(socket: UdpSocket, pinned: &[(SocketAddr, IpAddr)]) -> io::Result<Self> {
+    pub fn new(socket: UdpSocket, pinned: &[(SocketAddr, IpAddr)], has_offload: bool) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?;
-        // The library forbids fragments, but a path may have a smaller MTU than a full packet needs. Its timestamps could
+        // The library forbids fragments, but a relay must forward the full packets of older peers. Its timestamps could
         // displace the local address from the ancillary data.
         set_option(&socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_DONT);
         set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_WANT);
         set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_DONTFRAG, 0);
         set_option(&socket, libc::SOL_SOCKET, libc::SO_TIMESTAMPNS, 0);
+        if !has_offload {
+            set_option(&socket, libc::SOL_UDP, libc::UDP_GRO, 0);
+        }
+        let segments_max = if has_offload { state.max_gso_segments() } else { 1 };
         let sources = pinned.iter().map(|(remote, local)| (*remote, (*local, true))).collect();
-        Ok(Self { socket, segments_max: state.max_gso_segments(), state, sources })
+        Ok(Self { socket, segments_max, state, sources })
     }
 
     /// Returns the remote address, the local address and the datagrams of each buffer that it has filled.

@@ -52,6 +52,12 @@ impl Namespace {
         thread::scope(|scope| scope.spawn(inside).join().unwrap())
     }
 
+    /// Runs commands of `nft`, which may use the table `wall`.
+    pub fn nft(&self, commands: &str) {
+        let status = self.run(|| Command::new("nft").arg(format!("add table ip wall; {commands}")).status().unwrap());
+        assert!(status.success(), "{commands}");
+    }
+
     /// Runs commands of `ip`, which semicolons separate.
     pub fn ip(&self, commands: &str) {
         let mut ip = self.run(|| Command::new("ip").args(["-batch", "-"]).stdin(Stdio::piped()).spawn().unwrap());

@@ -71,6 +71,41 @@ fn a_direct_path_carries_tcp_and_udp_at_any_mtu() {
 }
 
 #[test]
+fn a_narrow_path_needs_neither_icmp_nor_fragments() {
+    if !rialto_test_support::require_program("nft") {
+        return;
+    }
+    for (is_tcp, mtu) in [(false, None), (true, None), (false, Some(1_300))] {
+        let Some((router, [mut one, two])) = machines() else { return };
+        router.ip("link set m2 mtu 1300");
+        router.nft(
+            "add chain ip wall own { type filter hook output priority 0; }; add rule ip wall own ip protocol icmp drop",
+        );
+        two.net.nft("add chain ip wall early { type filter hook prerouting priority -450; }");
+        two.net.nft("add rule ip wall early iif eth0 ip frag-off & 0x3fff != 0 drop");
+        if is_tcp {
+            two.net.nft("add rule ip wall early udp dport 7400 drop");
+            two.listen_on_tcp();
+        }
+        if mtu.is_some() {
+            (one.settings.mtu, one.settings.no_offload) = (mtu, true);
+            one.restart_daemon();
+        }
+        start(&[&one, &two]);
+        transfer(&one.connect(&two), BULK / 4);
+        one.until_path(&two, |path| path.is_tcp == is_tcp);
+
+        let from = one.net.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+        let to = two.net.run(|| UdpSocket::bind("0.0.0.0:9").unwrap());
+        to.set_read_timeout(Some(PATIENCE)).unwrap();
+        for length in [1_250, 3_000] {
+            from.send_to(&vec![7; length], "10.208.0.2:9").unwrap();
+            assert_eq!(to.recv(&mut [0; 4_000]).unwrap(), length);
+        }
+    }
+}
+
+#[test]
 fn a_relay_forwards_between_members_over_udp_and_tcp() {
     for is_tcp in [false, true] {
         let Some((router, [one, two, mut relay])) = machines() else { return };

@@ -24,7 +24,7 @@ pub enum Payload {
 pub enum Body {
     Initiation(u64),
     Response(u64),
-    Data { session: u64, counter: u64, payload: Payload },
+    Data { session: u64, counter: u64, length: usize, payload: Payload },
 }
 
 #[derive(Clone, Debug)]
@@ -34,6 +34,14 @@ pub struct Wire {
     pub keys: ([u8; 32], [u8; 32]),
     pub relayed: bool,
     pub body: Body,
+}
+
+impl Wire {
+    /// The bytes of its datagram over IPv6.
+    pub fn length(&self) -> usize {
+        let message = if let Body::Data { length, .. } = self.body { 32 + length } else { 148 };
+        48 + 12 * usize::from(self.relayed) + message
+    }
 }
 
 #[derive(Default)]
@@ -78,7 +86,13 @@ impl World {
         tunnel.sessions.retain(|_, (start, _)| self.now < *start + SESSION_LIFE);
         if let Some(session) = tunnel.current.filter(|session| tunnel.sessions.contains_key(session)) {
             let counter = self.number();
-            self.emit(from, to, hop, Body::Data { session, counter, payload });
+            let length = match &payload {
+                Payload::Keepalive => 0,
+                Payload::Probe(bytes) => bytes.len(),
+                _ if self.bug == Some(Bug::IgnoresSize) => self.task_bytes,
+                _ => self.hosts[from].paths.fit(to as Id, self.task_bytes, self.now),
+            };
+            self.emit(from, to, hop, Body::Data { session, counter, length, payload });
         }
     }
 
@@ -118,7 +132,7 @@ impl World {
                 host.paths.received(from as Id, hop, Packet::Response, now);
                 self.encrypt(at, from, hop, Payload::Keepalive);
             }
-            Body::Data { session, counter, payload } => {
+            Body::Data { session, counter, payload, .. } => {
                 let Some((start, seen)) = tunnel.sessions.get_mut(&session) else { return };
                 if now >= *start + SESSION_LIFE || !(seen.insert(counter) || self.bug == Some(Bug::AcceptsReplays)) {
                     return;

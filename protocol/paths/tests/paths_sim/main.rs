@@ -33,6 +33,7 @@ enum Bug {
     NeverDials,
     HidesSending,
     HidesReceiving,
+    IgnoresSize,
 }
 
 /// Each story's interruption in milliseconds, at 150 ms and 1 % loss: the limit for nine runs in ten, and for all.
@@ -46,7 +47,8 @@ const TIMED: [(&str, Story<Micros>, Micros, Micros); 7] = [
     ("upgrade", stories::upgrade, 1500, 4000),
 ];
 
-const SCRIPTED: [(&str, Story); 7] = [
+const SCRIPTED: [(&str, Story); 8] = [
+    ("packets_follow_a_narrow_path", stories::packets_follow_a_narrow_path),
     ("each_pair_takes_its_best_path", stories::each_pair_takes_its_best_path),
     ("a_lan_without_udp_or_relays", stories::a_lan_without_udp_or_relays),
     ("a_slow_path_stays", stories::a_slow_path_stays),
@@ -66,9 +68,12 @@ fn random_faults(seed: u64, bug: Option<Bug>) -> Outcome {
     let farthest = rng.pick(&[5, 75, 200]) * MS;
     world.net.delays.iter_mut().flatten().for_each(|delay| *delay = MS + rng.below(farthest));
     world.absent.0 = rng.pick(&[0, 33]);
+    let widths = &mut Rng(seed);
+    world.task_bytes = widths.pick(&[100, 1_280]);
     world.start_all()?;
 
     for _ in 0..12 {
+        world.net.router(widths.pick(&machines)).mtu = widths.pick(&[1_500, 1_500, 1_360, 1_280, 1_000, 576]);
         let (a, b) = (rng.pick(&machines[1..]), rng.pick(&machines));
         let up = world.hosts[a].up;
         match rng.below(12) {
@@ -191,6 +196,7 @@ fn the_checks_catch_injected_bugs() {
         (Bug::KeepsRemoved, stories::replays_and_removed_machines_get_nothing, "removed machine"),
         (Bug::OffersTaskAddresses, random_faults, "task address"),
         (Bug::TakesRelayForPeer, stories::each_pair_takes_its_best_path, ", not "),
+        (Bug::IgnoresSize, stories::packets_follow_a_narrow_path, "large packets vanish"),
         (Bug::NeverDials, stories::a_lan_without_udp_or_relays, "is silent"),
     ] {
         caught(bug, attempt("", story, 0..3, Some(bug)).map(drop), words);

@@ -54,6 +54,8 @@ pub struct Place {
     pub ip: IpAddr,
     pub outside: IpAddr,
     pub blocks_udp: bool,
+    /// The router drops larger datagrams and their fragments, and sends no ICMP.
+    pub mtu: usize,
     mappings: Vec<Mapping>,
 }
 
@@ -75,7 +77,7 @@ impl Net {
             // All homes use one prefix, and every third machine has the same address in it.
             let home = IpAddr::from([192, 168, 1, 10 + if site == machine { machine % 3 } else { machine + 3 } as u8]);
             let ip = if kind == Kind::Public { outside } else { home };
-            Place { site, kind, ip, outside, blocks_udp: false, mappings: Vec::new() }
+            Place { site, kind, ip, outside, blocks_udp: false, mtu: 1_500, mappings: Vec::new() }
         };
         let (places, delays) = (kinds.iter().enumerate().map(place).collect(), vec![round_trip / 2; kinds.len()]);
         Net { rng: Rng(seed), places, delays: vec![delays; kinds.len()], lost_per_mille, cuts: BTreeSet::new() }
@@ -100,6 +102,12 @@ impl Net {
 
     pub fn loses(&mut self, a: usize, b: usize) -> bool {
         !self.neighbours(a, b) && self.rng.below(1000) < self.lost_per_mille
+    }
+
+    /// The size of the largest packet that passes between two machines.
+    pub fn mtu(&self, a: usize, b: usize) -> usize {
+        let [first, second] = [a, b].map(|machine| self.places[self.places[machine].site].mtu);
+        if self.neighbours(a, b) { 1_500 } else { first.min(second) }
     }
 
     /// Gives a site another public address. Its machines get no notice.

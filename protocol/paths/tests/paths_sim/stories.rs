@@ -225,3 +225,21 @@ pub fn idle_sessions_end(seed: u64, bug: Option<Bug>) -> Outcome {
     let gap = world.gap(2, 1, 3 * SECOND)?;
     world.check(gap < SECOND, || "the routers have forgotten the paths".into())
 }
+
+/// The path keeps its route while it narrows and widens.
+pub fn packets_follow_a_narrow_path(seed: u64, bug: Option<Bug>) -> Outcome {
+    for (kind, path) in [(Cone, "direct"), (Symmetric, "relayed")] {
+        let mut world = world(seed, bug, &[Public, Cone, kind], 0);
+        world.task_bytes = 1_280;
+        let mut world = flowing(world, Ping)?;
+        for (mtu, expected) in [(1_280, 1_184), (576, 480), (1_000, 864), (1_492, 1_280)] {
+            world.net.router(2).mtu = mtu;
+            let gap = world.gap(1, 2, 6 * SECOND)?;
+            world.check(gap < 4 * SECOND, || format!("large packets vanish at an MTU of {mtu}"))?;
+            let size = world.hosts[1].paths.fit(2, 1_280, world.now);
+            world.check(size == expected, || format!("packets have {size} bytes at an MTU of {mtu}"))?;
+            world.expect(1, 2, path)?;
+        }
+    }
+    Ok(())
+}

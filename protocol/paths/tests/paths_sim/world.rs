@@ -42,6 +42,8 @@ pub struct World {
     /// Members that never answer. With more than 32, sessions open on demand. If they are candidates, only the first
     /// machine knows them.
     pub absent: (u64, bool),
+    /// The size of the packets of tasks.
+    pub task_bytes: usize,
     /// Each flow's packet, ten times a second, and when those that left at some time arrived or were answered.
     flows: BTreeMap<(usize, usize), fn(Micros) -> Payload>,
     pub arrivals: BTreeMap<(usize, usize), Vec<(Micros, Micros)>>,
@@ -67,6 +69,7 @@ impl World {
             unwilling,
             removed,
             absent,
+            task_bytes: 100,
             flows,
             arrivals,
             captured,
@@ -173,6 +176,7 @@ impl World {
                     self.violate(format!("{from} follows a replayed packet"));
                 }
                 let (source, target) = (self.net.leave(from, to, self.now), self.net.find(from, to.ip()));
+                let target = target.filter(|&target| wire.length() <= self.net.mtu(from, target));
                 if let Some((source, target)) = source.zip(target).filter(|&(_, to)| !self.net.loses(from, to)) {
                     self.schedule(self.now + self.net.delay(from, target), Event::Datagram { from, source, to, wire });
                 }
