@@ -51,6 +51,8 @@ pub(super) struct Shared {
     pub me: PeerId,
     /// The listen address, with the bound port.
     pub listen: SocketAddr,
+    /// The configured size of the largest packet.
+    pub mtu: Option<u32>,
     pub noise: noise::Config,
     pub wires: Arc<Wires>,
     pub paths: Paths,
@@ -180,6 +182,11 @@ impl Shared {
         if wire.origin.is_dialled && !wire.origin.is_tunnelled && self.access.is_member(peer) {
             self.address_cache.lock().expect("the lock is not poisoned").confirm(*peer, wire.remote);
             self.cache_changed.notify_one();
+            let is_advertised = {
+                let directory = self.directory.lock().expect("the lock is not poisoned");
+                directory.members.get(peer).into_iter().flatten().any(|text| text.parse() == Ok(wire.remote))
+            };
+            self.paths.dialled(*peer, (!is_advertised).then_some(wire.remote));
         }
         self.wires.add(*peer, wire);
         // Sending fails only after shutdown.

@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rialto_data::base::ids::PeerId;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::OpenError;
 use super::context::Shared;
 use super::handshake::{self, Connection, Preamble, Purpose};
-use super::socket::{Lane, Origin, Socket};
+use super::socket::{Lane, Origin, Socket, limit_packets};
 
 /// Timeout for TCP's handshake. It allows for two retransmissions.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(4);
@@ -33,6 +33,12 @@ pub(super) enum Failure {
     Mistaken,
 }
 
+async fn connect(address: SocketAddr, mtu: Option<u32>) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    limit_packets((&socket).into(), address, mtu)?;
+    socket.connect(address).await
+}
+
 /// Connects to whichever other peer listens at an address. TCP's handshake must end by `deadline`.
 pub(super) async fn attempt(
     shared: &Shared,
@@ -44,7 +50,7 @@ pub(super) async fn attempt(
     if is_tunnelled && !shared.paths.has_route(address) {
         return Err(Failure::Connect(io::ErrorKind::NetworkUnreachable.into()));
     }
-    let connected = timeout_at(deadline, TcpStream::connect(address)).await;
+    let connected = timeout_at(deadline, connect(address, shared.mtu)).await;
     let stream = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(Failure::Connect)?;
     // Two homes often give their machines the same address.
     let is_local = stream.local_addr().is_ok_and(|local| local.ip() == address.ip());

@@ -169,19 +169,28 @@ impl Mesh {
     /// from peers pauses while it is full.
     pub async fn start(config: Config) -> Result<(Mesh, mpsc::Receiver<MeshEvent>), MeshError> {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
-        Ok((Self::listen(config, Sink::Events(events))?, receiver))
+        Ok((Self::listen(config, None, Sink::Events(events))?, receiver))
     }
 
     /// Like [`Mesh::start`], but it also reports what a [`MeshEvent`] cannot express.
     #[doc(hidden)]
     pub async fn start_with_notices(config: Config) -> Result<(Mesh, mpsc::Receiver<MeshNotice>), MeshError> {
-        let (notices, receiver) = mpsc::channel(EVENTS_MAX);
-        Ok((Self::listen(config, Sink::Notices(notices))?, receiver))
+        Self::start_with_mtu(config, None).await
     }
 
-    fn listen(config: Config, events: Sink) -> Result<Mesh, MeshError> {
+    /// Like [`Mesh::start_with_notices`], with the size of the largest packet. The default suits nearly every path.
+    #[doc(hidden)]
+    pub async fn start_with_mtu(
+        config: Config,
+        mtu: Option<u32>,
+    ) -> Result<(Mesh, mpsc::Receiver<MeshNotice>), MeshError> {
+        let (notices, receiver) = mpsc::channel(EVENTS_MAX);
+        Ok((Self::listen(config, mtu, Sink::Notices(notices))?, receiver))
+    }
+
+    fn listen(config: Config, mtu: Option<u32>, events: Sink) -> Result<Mesh, MeshError> {
         let failed = |error| MeshError::Listen(config.listen, error);
-        let listeners = listener::bind_all(config.listen).map_err(failed)?;
+        let listeners = listener::bind_all(config.listen, mtu).map_err(failed)?;
         let listen = listeners[0].local_addr().map_err(failed)?;
         let listening = listener::addresses(listen).map_err(failed)?;
         if listening.is_empty() {
@@ -194,6 +203,7 @@ impl Mesh {
         let shared = Arc::new(Shared {
             me: config.identity.peer(),
             listen,
+            mtu,
             noise: noise::Config::new(&keypair).map_err(|error| MeshError::Transport(error.to_string()))?,
             wires: Arc::default(),
             paths: paths::Paths::new(),

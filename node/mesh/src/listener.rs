@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::context::Shared;
 use super::forward;
 use super::handshake::{self, HANDSHAKE_MAX, Preamble, Purpose};
-use super::socket::{Lane, Origin, Socket};
+use super::socket::{Lane, Origin, Socket, limit_packets};
 
 const BACKLOG: i32 = 1024;
 /// Maximum number of handshakes in progress on one listener.
@@ -29,10 +29,10 @@ const FIRST_BYTES_MAX: Duration = HANDSHAKE_MAX.saturating_mul(2);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Binds the listen address. `::` also covers IPv4, unless that port is taken.
-pub(super) fn bind_all(listen: SocketAddr) -> io::Result<Vec<TcpListener>> {
-    let mut listeners = vec![bind(listen, false)?];
+pub(super) fn bind_all(listen: SocketAddr, mtu: Option<u32>) -> io::Result<Vec<TcpListener>> {
+    let mut listeners = vec![bind(listen, false, mtu)?];
     if listen.ip() == Ipv6Addr::UNSPECIFIED {
-        match bind((Ipv4Addr::UNSPECIFIED, listeners[0].local_addr()?.port()).into(), false) {
+        match bind((Ipv4Addr::UNSPECIFIED, listeners[0].local_addr()?.port()).into(), false, mtu) {
             Ok(listener) => listeners.push(listener),
             Err(error) => tracing::debug!(%error, "cannot listen on IPv4; accepting only IPv6 connections"),
         }
@@ -41,7 +41,7 @@ pub(super) fn bind_all(listen: SocketAddr) -> io::Result<Vec<TcpListener>> {
 }
 
 /// With `is_early`, the machine need not have the address yet.
-pub(super) fn bind(address: SocketAddr, is_early: bool) -> io::Result<TcpListener> {
+pub(super) fn bind(address: SocketAddr, is_early: bool, mtu: Option<u32>) -> io::Result<TcpListener> {
     let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
@@ -49,6 +49,7 @@ pub(super) fn bind(address: SocketAddr, is_early: bool) -> io::Result<TcpListene
         socket.set_freebind_v4(true)?;
     }
     socket.set_reuse_address(true)?;
+    limit_packets((&socket).into(), address, mtu)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())
@@ -161,6 +162,17 @@ async fn sort(shared: &Arc<Shared>, mut stream: TcpStream, from: SocketAddr) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_listener_limits_the_segments_of_both_directions() {
+        for (mtu, most) in [(None, 1_220), (Some(1_000), 940)] {
+            let listener = bind((Ipv4Addr::UNSPECIFIED, 0).into(), false, mtu).unwrap();
+            let near = TcpStream::connect((Ipv4Addr::LOCALHOST, listener.local_addr().unwrap().port())).await.unwrap();
+            for end in [&listener.accept().await.unwrap().0, &near] {
+                assert!((most - 40..=most).contains(&socket2::SockRef::from(end).tcp_mss().unwrap()));
+            }
+        }
+    }
 
     #[test]
     fn the_busiest_source_loses_its_oldest_handshake() {

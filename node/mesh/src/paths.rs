@@ -1,6 +1,6 @@
 //! What the mesh offers for clusters that span sites: proofs of addresses, direct callers, and the tunnel's paths.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::sync::{Arc, Mutex};
@@ -40,6 +40,7 @@ pub(super) struct Paths {
     remote: Mutex<HashMap<PeerId, Option<SocketAddr>>>,
     gateway: watch::Sender<Option<Ipv4Addr>>,
     callers: watch::Sender<BTreeMap<PeerId, IpAddr>>,
+    unadvertised: watch::Sender<BTreeMap<PeerId, SocketAddr>>,
     came_up: broadcast::Sender<PeerId>,
     tunnel: Mutex<Option<(u8, mpsc::Sender<TcpStream>)>>,
 }
@@ -48,7 +49,14 @@ impl Paths {
     pub(super) fn new() -> Self {
         let (gateway, callers) = (watch::Sender::default(), watch::Sender::default());
         let came_up = broadcast::Sender::new(QUEUE_MAX);
-        Self { remote: Mutex::default(), gateway, callers, came_up, tunnel: Mutex::default() }
+        Self {
+            remote: Mutex::default(),
+            gateway,
+            callers,
+            unadvertised: watch::Sender::default(),
+            came_up,
+            tunnel: Mutex::default(),
+        }
     }
 
     pub(super) fn is_remote(&self, peer: &PeerId) -> bool {
@@ -80,6 +88,14 @@ impl Paths {
         tunnel.as_ref().filter(|(first, _)| *first == first_byte).map(|(_, connections)| connections.clone())
     }
 
+    /// Notes a direct connection to a member, with its address unless the member advertises that.
+    pub(super) fn dialled(&self, member: PeerId, at: Option<SocketAddr>) {
+        self.unadvertised.send_if_modified(|all| match at {
+            Some(address) => all.insert(member, address) != at,
+            None => all.remove(&member).is_some(),
+        });
+    }
+
     pub(super) fn called(&self, member: PeerId, from: IpAddr) {
         self.callers.send_if_modified(|callers| callers.insert(member, from) != Some(from));
     }
@@ -93,6 +109,7 @@ pub(super) fn members_changed(shared: &Shared, added: &[PeerId], expelled: &[Pee
     }
     for peer in expelled {
         shared.paths.callers.send_if_modified(|callers| callers.remove(peer).is_some());
+        shared.paths.dialled(*peer, None);
     }
 }
 
@@ -103,7 +120,7 @@ pub(super) async fn serve_gateway(shared: Arc<Shared>) {
         let address = gateways.borrow_and_update().map(|ip| SocketAddr::from((ip, shared.listen.port())));
         let serve = async {
             if let Some(address) = address {
-                match listener::bind(address, true) {
+                match listener::bind(address, true, shared.mtu) {
                     Ok(bound) => listener::serve(shared.clone(), bound).await,
                     Err(error) => tracing::warn!(%address, %error, "cannot listen for peers that use the tunnel"),
                 }
@@ -152,6 +169,22 @@ impl Mesh {
     #[doc(hidden)]
     pub fn direct_callers(&self) -> watch::Receiver<BTreeMap<PeerId, IpAddr>> {
         self.shared.paths.callers.subscribe()
+    }
+
+    /// Watches the members that this peer has last dialled at an address that they do not advertise, such as the new
+    /// address behind a dynamic DNS name.
+    #[doc(hidden)]
+    pub fn unadvertised_addresses(&self) -> watch::Receiver<BTreeMap<PeerId, SocketAddr>> {
+        self.shared.paths.unadvertised.subscribe()
+    }
+
+    /// Removes the addresses at which the mesh already looks for a member.
+    #[doc(hidden)]
+    pub fn remove_known(&self, addresses: &mut Vec<SocketAddr>) {
+        let members: Vec<PeerId> =
+            self.shared.directory.lock().expect("the lock is not poisoned").members.keys().copied().collect();
+        let known: HashSet<SocketAddr> = members.iter().flat_map(|peer| self.shared.addresses(peer, &[])).collect();
+        addresses.retain(|address| !known.contains(address));
     }
 
     /// Returns the accepted connections that begin with `first_byte`, that of the tunnel's preamble. They are

@@ -39,6 +39,19 @@ const SILENT_MS: u32 = 400;
 const ROUND_TRIPS: u32 = 24;
 /// No round trip extends a wait beyond this.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Without a configured MTU, packets have at most this size. Every IPv6 path carries it, and so do the common VPNs.
+const PACKET_MAX: u32 = 1_280;
+/// The bytes of the headers of IPv6 and TCP.
+const HEADERS: u32 = 60;
+
+/// Limits the packets of both directions, so that a narrow path needs no ICMP. Call it before connecting to `address`, or
+/// listening at it.
+pub(super) fn limit_packets(socket: SockRef<'_>, address: SocketAddr, mtu: Option<u32>) -> io::Result<()> {
+    if address.ip().is_loopback() {
+        return Ok(());
+    }
+    socket.set_tcp_mss(mtu.unwrap_or(PACKET_MAX).saturating_sub(HEADERS))
+}
 
 /// Returns how long to wait for a peer: `least` on a LAN, and longer on a slow link.
 pub(super) fn patience(least: Duration, round_trip: Duration) -> Duration {
