@@ -13,6 +13,7 @@ mod bootstrap;
 mod generate;
 mod gpus;
 mod layer;
+mod packets;
 mod place;
 mod proxy;
 mod settings;

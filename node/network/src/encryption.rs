@@ -16,7 +16,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use rialto_data::model::Subnet;
 use rialto_data::model::network::SUBNET_BITS;
-use rialto_node_tunnel::client::{Tunnel, create_device};
+use rialto_node_tunnel::client::{MTU, Tunnel, create_device};
 use tokio::sync::watch;
 
 use super::client_address::{FORWARDED_MARK, FORWARDED_MASK, mark_of};
@@ -101,7 +101,7 @@ impl Network {
                 let _ = fs::write(path, value);
             }
         }
-        let index = netlink.set_up(name).await?;
+        let index = netlink.restore(name, mac(&self.0.settings.me), Some(MTU)).await?.ok_or(io::ErrorKind::NotFound)?;
         netlink.address(index, subnet.base(), 32).await?;
         Ok(Some(index))
     }

@@ -28,6 +28,8 @@
 //! | `overflow` | Checks the overflow range against the machine's routes, and tracks its use |
 //! | `owners`, `sources` | Tracks the namespace of each address, and provides it to DNS and etcd |
 //! | `tables`, `monitor` | Keeps the rules loaded; reports changes by other programs |
+//! | `drift` | Notices changes of the routes and interfaces by other programs |
+//! | `path_mtu`, `packet_settings` | Measures the MTU of plain paths; holds `--mtu` and `--offload` |
 //! | `netlink` | Links, addresses and routes |
 //! | `conntrack`, `stale_flows`, `access`, `nfnetlink` | Deletes stale and forbidden flows |
 //! | `translations` | Rules out tasks that no flow was translated to |
@@ -53,6 +55,7 @@ mod confinement;
 mod conntrack;
 mod departures;
 mod dns_port;
+mod drift;
 mod encryption;
 mod fallback;
 mod firewall;
@@ -67,9 +70,11 @@ mod nfnetlink;
 mod nft;
 mod overflow;
 mod owners;
+mod packet_settings;
 mod packets;
 mod pairs;
 pub mod path;
+mod path_mtu;
 mod ping;
 mod ports;
 #[doc(hidden)]
@@ -103,13 +108,14 @@ use std::time::Duration;
 
 use rialto_data::base::ids::{ClaimId, PeerId};
 use rialto_data::model::{Range, Subnet};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 pub use confinement::Separation;
 pub use dns_port::DNS_PORT;
 use namespace::{Namespace, TaskLink};
 use netlink::{Link, Netlink, Route};
+pub use packet_settings::PacketSettings;
 pub use pairs::Findings;
 pub use path::Overlay;
 pub use reconciler::Reconciler;
@@ -160,6 +166,9 @@ struct Inner {
     is_fenced: watch::Sender<bool>,
     round_trip: ping::RoundTrip,
     hops: report::Hops,
+    packet_settings: OnceLock<PacketSettings>,
+    /// Wakes the reconciler when the interfaces and routes must be set again.
+    drift: Arc<Notify>,
     /// The current warnings, for status output.
     seen: Mutex<Status>,
 }
@@ -264,6 +273,8 @@ impl Network {
             is_fenced: watch::Sender::new(false),
             hops: report::Hops::new(round_trip.clone()),
             round_trip,
+            packet_settings: OnceLock::new(),
+            drift: Arc::default(),
             seen: Mutex::default(),
         })))
     }

@@ -3,6 +3,7 @@
 mod foreign;
 mod links;
 mod policy;
+mod restore;
 mod unreachable;
 
 use std::collections::BTreeSet;
@@ -31,7 +32,8 @@ pub const TASK_LINK: u32 = 100;
 /// The index of the loopback interface in every namespace.
 const LOOPBACK: u32 = 1;
 /// The protocol number that marks Rialto's routes across restarts. The `rt_protos` file of iproute2 lists the others.
-const MADE_HERE: RouteProtocol = RouteProtocol::Other(0x52);
+pub const PROTOCOL: u8 = 0x52;
+const MADE_HERE: RouteProtocol = RouteProtocol::Other(PROTOCOL);
 
 /// A hardware address.
 pub type Mac = [u8; 6];

@@ -23,12 +23,13 @@ pub fn stray_ack(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
     [&[0x45, 0, 0, 2 * HEADER, 0, 0, 0, 0, 64, IPPROTO_TCP as u8, 0, 0][..], &addresses, &segment].concat()
 }
 
-/// Returns an ICMP echo request, without an IP header.
-pub fn echo_request(id: u16) -> [u8; 8] {
+/// Returns an ICMP echo request, without an IP header. Zeroes fill it, so that the packet has at least `size` bytes.
+pub fn echo_request(id: u16, size: u32) -> Vec<u8> {
     let [high, low] = id.to_be_bytes();
-    let mut message = [ECHO_REQUEST, 0, 0, 0, high, low, 0, 0];
+    let mut message = vec![ECHO_REQUEST, 0, 0, 0, high, low, 0, 0];
     let sum = checksum(&message);
     message[2..4].copy_from_slice(&sum);
+    message.resize(message.len().max(size.saturating_sub(HEADER.into()) as usize), 0);
     message
 }
 

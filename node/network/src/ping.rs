@@ -3,10 +3,13 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
 use rialto_data::base::time::wait_ms;
 use tokio::net::UdpSocket;
@@ -52,6 +55,20 @@ impl Ping {
         Ok(Self { socket, id: NEXT_ID.fetch_add(1, Ordering::Relaxed), sent: Mutex::default() })
     }
 
+    /// Makes the requests leave in one piece, even if they exceed the MTU of their route.
+    pub fn forbid_fragments(&self) -> io::Result<()> {
+        let (socket, mode) = (self.socket.as_raw_fd(), libc::IP_PMTUDISC_PROBE);
+        let length = size_of_val(&mode) as libc::socklen_t;
+        // SAFETY: the call reads one integer.
+        let set = unsafe {
+            libc::setsockopt(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, (&raw const mode).cast(), length)
+        };
+        Errno::result(set)?;
+        // Large replies need more room. Without it, some count as lost.
+        let _ = setsockopt(&self.socket, sockopt::RcvBufForce, &(BURST << 14));
+        Ok(())
+    }
+
     /// Returns the time since the last request to `target`, if there was one.
     pub fn since_request(&self, target: Ipv4Addr) -> Option<Duration> {
         self.sent.lock().unwrap_or_else(PoisonError::into_inner).get(&target).map(Instant::elapsed)
@@ -59,12 +76,22 @@ impl Ping {
 
     /// Sends a request with this packet mark to each target, and reports the replies that arrive meanwhile.
     pub async fn send(&self, targets: &[Ipv4Addr], mark: u32, replied: &mut impl FnMut(Ipv4Addr)) -> io::Result<()> {
+        self.send_sized(&Vec::from_iter(targets.iter().map(|target| (*target, 0))), mark, replied).await
+    }
+
+    /// Like [`Ping::send`], with the size of each target's packet.
+    pub async fn send_sized(
+        &self,
+        targets: &[(Ipv4Addr, u32)],
+        mark: u32,
+        replied: &mut impl FnMut(Ipv4Addr),
+    ) -> io::Result<()> {
         setsockopt(&self.socket, sockopt::Mark, &mark)?;
         for burst in targets.chunks(BURST) {
-            for target in burst {
+            for (target, size) in burst {
                 self.sent.lock().unwrap_or_else(PoisonError::into_inner).insert(*target, Instant::now());
                 // A missing route counts as a missing reply.
-                let _ = self.socket.send_to(&packets::echo_request(self.id), (*target, 0)).await;
+                let _ = self.socket.send_to(&packets::echo_request(self.id, *size), (*target, 0)).await;
             }
             if targets.len() > BURST {
                 self.receive(Instant::now() + BURST_PAUSE, replied).await?;
@@ -77,7 +104,11 @@ impl Ping {
     pub async fn receive(&self, end: Instant, replied: &mut impl FnMut(Ipv4Addr)) -> io::Result<()> {
         let mut packet = [0; 128];
         while let Ok(received) = timeout_at(end, self.socket.recv_from(&mut packet)).await {
-            let (length, from) = received?;
+            let (length, from) = match received {
+                // A router has reported that a request was too large.
+                Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => continue,
+                received => received?,
+            };
             if let IpAddr::V4(from) = from.ip()
                 && packets::echo_reply_id(&packet[..length]) == Some(self.id)
             {

@@ -36,7 +36,7 @@ use super::tables::Tables;
 use super::ufw::Ufw;
 use super::vxlan_address::AddressSearch;
 use super::{
-    LocalNetwork, Network, Separation, bridge_is_filtered, conntrack, firewall, ingress, link_of, proxy_ports,
+    LocalNetwork, Network, Separation, bridge_is_filtered, conntrack, drift, firewall, ingress, link_of, proxy_ports,
     translations,
 };
 
@@ -47,6 +47,9 @@ pub struct Reconciler {
     routes: Routes,
     /// The input of the routes, while they are in place.
     routed: Option<Wanted>,
+    /// Whether another program may have changed the interfaces.
+    has_drifted: bool,
+    _monitoring: Option<AbortOnDropHandle<()>>,
     pairs: Pairs,
     serves_on_host: bool,
     address_search: AddressSearch,
@@ -95,6 +98,8 @@ impl Reconciler {
             local_net: None,
             routes: Routes::new(network.clone()),
             routed: None,
+            has_drifted: true,
+            _monitoring: drift::start(&network),
             pairs: Pairs::new(),
             serves_on_host: false,
             address_search: AddressSearch::default(),
@@ -128,6 +133,8 @@ impl Reconciler {
         let Some((range, (_, subnet))) = machines.ranges().zip(machines.own) else { return Ok(()) };
         self.network.set_ranges(range);
         let apps = &*self.network.0.probes.add_to(apps);
+        let restored = if self.has_drifted { self.restore_interfaces(range, subnet).await } else { Ok(()) };
+        self.has_drifted = restored.is_err();
         if self.local_net.is_none_or(|local_net| local_net.subnet != subnet) {
             self.set_up_bridge(range, subnet).await?;
         }
@@ -165,6 +172,7 @@ impl Reconciler {
         let published = desired_ports.values().flatten().map(|(task, _)| Subnet::of(*task)).collect();
         self.client_addresses.probe(sealed, &published);
         self.routes.fallback.probe();
+        self.routes.mtus.probe(|subnet| self.network.0.hops.is_working(subnet));
         let mut troubles = unknown_addresses(desired_ports.keys(), &held, machines);
         troubles.extend(self.client_addresses.trouble(&desired));
         match separation {
@@ -178,7 +186,7 @@ impl Reconciler {
         // Tasks may start from here on. The rules of the previous run stayed in force until now.
         self.network.0.local_net.send_if_modified(|ready| std::mem::replace(ready, self.local_net) != self.local_net);
         self.network.0.probes.set_loaded(apps, &desired_ports, &held);
-        reached
+        reached.and(restored)
     }
 
     /// Sets the mode of each pair for the next update. `machines` must come from the same view, and gets the addresses
@@ -194,10 +202,17 @@ impl Reconciler {
         self.serves_on_host = serves_on_host;
     }
 
-    /// Makes the next update repeat the routes, because the tunnel's device has changed.
+    /// Makes the next update restore the interfaces and repeat the routes.
     #[doc(hidden)]
     pub fn device_changed(&mut self) {
-        self.routed = None;
+        (self.has_drifted, self.routed) = (true, None);
+    }
+
+    /// Waits until the host has changed the task network, or the MTU of a path has changed. Cancel-safe. Call
+    /// [`Reconciler::device_changed`] next.
+    #[doc(hidden)]
+    pub async fn needs_repair(&self) {
+        self.network.0.drift.notified().await;
     }
 
     /// Sets the cluster's floating addresses for the next update.
@@ -209,7 +224,7 @@ impl Reconciler {
     /// Checks for outside changes: new host addresses, flushed rules, a newly enabled firewall or ports that became
     /// free.
     pub async fn look_again(&mut self) {
-        self.routed = None;
+        self.device_changed();
         self.tables.check().await;
         if self.local_net.is_some() {
             self.check_firewall().await;
@@ -275,6 +290,29 @@ impl Reconciler {
         self.routes.fallback.changes()
     }
 
+    /// Gives the bridge and the VXLAN interface their settings again. The update then replaces those that are gone, and
+    /// restores the tunnel's device.
+    async fn restore_interfaces(&mut self, range: Ranges, subnet: Subnet) -> io::Result<()> {
+        let inner = self.network.0.clone();
+        let own = mac(&inner.settings.me);
+        self.routed = None;
+        let bridge = inner.netlink.restore(&inner.names.bridge, own, None).await?;
+        self.local_net = self.local_net.filter(|local_net| Some(local_net.bridge) == bridge);
+        let Some(local_net) = self.local_net.filter(|local_net| local_net.subnet == subnet) else { return Ok(()) };
+        self.address_bridge(range, local_net).await?;
+        self.routes.restore_vxlan(subnet).await
+    }
+
+    /// Gives the bridge the gateway address, and the route to the services.
+    async fn address_bridge(&self, range: Ranges, LocalNetwork { subnet, bridge }: LocalNetwork) -> io::Result<()> {
+        let netlink = &self.network.0.netlink;
+        netlink.address(bridge, subnet.gateway(), rialto_data::model::network::SUBNET_BITS as u8).await?;
+        let (to, prefix) = range.services();
+        // Service addresses are translated before a packet leaves, but the host needs a route to send the packet at
+        // all.
+        netlink.route(Route { to, prefix, via: None, link: Some(bridge), on_link: false, mtu: None }).await
+    }
+
     /// Creates the bridge and gives it the gateway address.
     async fn set_up_bridge(&mut self, range: Ranges, subnet: Subnet) -> io::Result<()> {
         let inner = &self.network.0;
@@ -295,11 +333,11 @@ impl Reconciler {
         for (setting, value) in [("ipv4/conf/{}/send_redirects", "0"), ("ipv6/conf/{}/disable_ipv6", "1")] {
             let _ = fs::write(format!("/proc/sys/net/{}", setting.replace("{}", &names.bridge)), value);
         }
-        inner.netlink.address(bridge, subnet.gateway(), rialto_data::model::network::SUBNET_BITS as u8).await?;
-        let (to, prefix) = range.services();
-        // Service addresses are translated before a packet leaves, but the host needs a route to send the packet at
-        // all.
-        inner.netlink.route(Route { to, prefix, via: None, link: Some(bridge), on_link: false, mtu: None }).await?;
+        self.address_bridge(range, LocalNetwork { subnet, bridge }).await?;
+        if left.is_none() {
+            // Tasks outlive a bridge that another program has deleted.
+            self.network.reconnect_tasks(bridge, None).await;
+        }
         if left.is_some() && forwarding::warn_after_upgrade(&names.table).await {
             inner.seen.lock().unwrap_or_else(PoisonError::into_inner).has_inherited_routing = true;
         }

@@ -181,6 +181,11 @@ impl Hops {
         self.lock().get(&subnet).map(|hop| hop.way)
     }
 
+    /// Whether the route to a machine has answered recent probes.
+    pub fn is_working(&self, subnet: Subnet) -> bool {
+        self.lock().get(&subnet).is_some_and(|hop| hop.echoes.health(Instant::now()) == PathHealth::Working)
+    }
+
     /// Sends the probe of `return_probe` to each machine, and reports the replies that arrive meanwhile. Those in
     /// `doubted` also get a probe that needs no return path, unless their route is direct.
     pub async fn probe(

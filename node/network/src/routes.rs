@@ -16,13 +16,13 @@ use super::fallback::{Fallback, PROBE_PREFIX};
 use super::netlink::{Address, Route};
 use super::pairs::Pairs;
 use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac};
+use super::path_mtu::{PACKET_MIN, PathMtu, Target};
 use super::report::{Hop, Way};
 use super::tables::Tables;
-use super::{Network, Overlay, RoutingFaults, rules};
+use super::{Network, Overlay, RoutingFaults, packet_settings, rules};
 
-/// The minimum MTU of IPv4 (RFC 791) and the MTU of task interfaces.
-const PACKET_MIN: u32 = 576;
-const PACKET_MAX: u32 = 1_500;
+/// The MTU of task interfaces, and of the VXLAN interface.
+pub const PACKET_MAX: u32 = 1_500;
 const PREFIX: u8 = SUBNET_BITS as u8;
 
 /// The machines to which routes must lead.
@@ -57,18 +57,31 @@ pub struct Routes {
     /// This machine's addresses outside the task network.
     pub own: Vec<Address>,
     pub fallback: Fallback,
+    pub mtus: PathMtu,
 }
 
 impl Routes {
     /// Call it within a Tokio runtime.
     pub fn new(network: Network) -> Self {
         let (fallback, (chosen, sealed, own)) = (Fallback::new(network.0.round_trip.clone()), Default::default());
-        Self { network, installed: None, fenced: None, chosen, vxlan: None, tap: None, sealed, own, fallback }
+        let drift = network.0.drift.clone();
+        let mtus = PathMtu::new(network.0.round_trip.clone(), move || drift.notify_one());
+        Self { network, installed: None, fenced: None, chosen, vxlan: None, tap: None, sealed, own, fallback, mtus }
     }
 
     /// Makes the next update read the routes from the kernel.
     pub fn forget(&mut self) {
         (self.installed, self.vxlan) = (None, None);
+    }
+
+    /// Gives the VXLAN interface its settings again. The next update replaces one that is gone.
+    pub async fn restore_vxlan(&mut self, subnet: Subnet) -> io::Result<()> {
+        let (inner, Some((index, _))) = (&self.network.0, self.vxlan) else { return Ok(()) };
+        if inner.netlink.restore(&inner.names.tunnel, mac(&inner.settings.me), Some(PACKET_MAX)).await? == Some(index) {
+            return inner.netlink.address(index, subnet.base(), 32).await;
+        }
+        self.vxlan = None;
+        Ok(())
     }
 
     /// Returns the routes that carry the packets of tasks.
@@ -112,9 +125,12 @@ impl Routes {
         let before: BTreeMap<Subnet, Route> = self.of_tasks().map(|route| (Subnet::of(route.to), *route)).collect();
         let (mut routes, mut near, mut ways) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
         let (mut chosen, mut faults) = (BTreeMap::new(), RoutingFaults::default());
+        self.mtus.paths.clear();
         for machine in others {
             let Some(mut path) = self.plain_path(wanted, machine, before.get(&machine.subnet)) else { continue };
             chosen.insert(machine.subnet, path);
+            // The choice of VXLAN outlasts a moment in which this machine lacks its address.
+            near.extend(self.fallback.is_tunnelled(machine.subnet).then_some(machine.subnet));
             if let Path::Direct(at) = path {
                 near.insert(machine.subnet);
                 let is_tunnelled = self.fallback.is_tunnelled(machine.subnet);
@@ -239,16 +255,38 @@ impl Routes {
         let (to, prefix) = (machine.subnet.base(), PREFIX);
         Ok(match path {
             Path::Direct(IpAddr::V4(via)) => {
-                Some(Route { to, prefix, via: Some(via), link: None, on_link: false, mtu: None })
+                let mtu = self.mtu(machine.subnet, path);
+                Some(Route { to, prefix, via: Some(via), link: None, on_link: false, mtu })
             }
             Path::Direct(IpAddr::V6(_)) => None,
             Path::Tunnel(at) => {
                 let vxlan = self.vxlan(subnet, at).await?;
                 // Repeat this even for an unchanged route: the neighbour table may have been flushed.
                 self.network.0.netlink.neighbour(vxlan, to, mac(&machine.peer), at).await?;
-                Some(Route { to, prefix, via: Some(to), link: Some(vxlan), on_link: true, mtu: vxlan_mtu(at) })
+                Some(Route {
+                    to,
+                    prefix,
+                    via: Some(to),
+                    link: Some(vxlan),
+                    on_link: true,
+                    mtu: self.mtu(machine.subnet, path),
+                })
             }
         })
+    }
+
+    /// Returns the MTU of a plain route, and has the path measured. Larger packets would be lost or fragmented, and many
+    /// networks drop fragments. Returns `None` while the machine is unreachable, and if the interface's MTU is right.
+    fn mtu(&mut self, subnet: Subnet, path: Path) -> Option<u32> {
+        let (at, headers) = match path {
+            Path::Direct(at) => (at, 0),
+            Path::Tunnel(at) => (at, if at.is_ipv4() { 50 } else { 70 }),
+        };
+        let known = u32::try_from(getsockopt(&towards(at).ok()?, sockopt::IpMtu).ok()?).ok()?;
+        let outer = known.min(self.network.packet_settings().mtu.unwrap_or(u32::MAX));
+        let ceiling = outer.saturating_sub(headers).clamp(PACKET_MIN, PACKET_MAX);
+        let mtu = self.mtus.add(subnet, Target { is_direct: headers == 0, ceiling });
+        (headers > 0 || mtu < known.min(PACKET_MAX)).then_some(mtu)
     }
 
     /// Returns the index of the VXLAN interface, creating it on first use.
@@ -269,6 +307,11 @@ impl Routes {
             }
             made => made?,
         };
+        if self.network.packet_settings().no_offload
+            && let Err(error) = packet_settings::disable_offload(&inner.names.tunnel)
+        {
+            tracing::warn!(%error, "cannot turn off the offload of the VXLAN interface");
+        }
         inner.netlink.address(vxlan, subnet.base(), 32).await?;
         self.vxlan = Some((vxlan, local));
         Ok(vxlan)
@@ -302,14 +345,6 @@ fn local_for(at: IpAddr, own: &[Address]) -> io::Result<IpAddr> {
         Some(own) => Ok(own.ip),
         None => Ok(towards(at)?.local_addr()?.ip()),
     }
-}
-
-/// Returns the MTU of VXLAN to `at`: the path MTU minus the VXLAN overhead. Larger packets would be fragmented, and
-/// many networks drop fragments. Returns `None` while there is no route.
-fn vxlan_mtu(at: IpAddr) -> Option<u32> {
-    let route_to = getsockopt(&towards(at).ok()?, sockopt::IpMtu).ok()?;
-    let heads = if at.is_ipv4() { 50 } else { 70 };
-    Some(u32::try_from(route_to).ok()?.saturating_sub(heads).clamp(PACKET_MIN, PACKET_MAX))
 }
 
 /// Returns a UDP socket connected to `at`, for route lookups. Nothing is sent.

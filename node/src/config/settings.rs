@@ -8,11 +8,13 @@ use std::path::PathBuf;
 use clap::Parser;
 use rialto_node_acme::Dns;
 use rialto_node_logs::Retention;
+use rialto_node_network::PacketSettings;
 use rialto_protocol::model::place::PlaceSettings;
 use serde::Deserialize;
 
 use super::acme_dns::AcmeDns;
 use super::layer::{Addition, Layers};
+use super::packets::PacketFlags;
 use super::place::PlaceFlags;
 use super::{Address, Config, ConfigError, Environment, Flags, Size, TimeLimit, default_config};
 
@@ -40,6 +42,7 @@ pub struct Settings {
     pub(crate) acme_dns: Option<Dns>,
     pub(crate) place: PlaceSettings,
     pub(crate) log_retention: Retention,
+    pub(crate) packets: PacketSettings,
 }
 
 impl Settings {
@@ -47,11 +50,23 @@ impl Settings {
     pub fn read(args: &[String], environment: &Environment<'_>) -> Result<Self, ConfigError> {
         let (
             config,
-            Added { volume_port, http, https, address_command, upgrade_keys, keep_logs, log_budget, acme_dns, place },
+            Added {
+                volume_port,
+                http,
+                https,
+                address_command,
+                upgrade_keys,
+                keep_logs,
+                log_budget,
+                acme_dns,
+                place,
+                packets,
+            },
         ) = read(args, environment)?;
         let usual = Retention::default();
         Ok(Self {
             config,
+            packets: packets.resolve().map_err(ConfigError::Invalid)?,
             log_filter: (environment.variable)(crate::logging::FILTER_VARIABLE),
             volume_port,
             http,
@@ -83,6 +98,7 @@ impl From<Config> for Settings {
     fn from(config: Config) -> Self {
         Self {
             config,
+            packets: PacketSettings::default(),
             log_filter: None,
             volume_port: None,
             http: None,
@@ -126,6 +142,9 @@ pub(super) struct Added {
     log_budget: Option<Size>,
     #[command(flatten)]
     #[serde(flatten)]
+    packets: PacketFlags,
+    #[command(flatten)]
+    #[serde(flatten)]
     acme_dns: AcmeDns,
     #[command(flatten)]
     #[serde(flatten)]
@@ -142,6 +161,7 @@ impl Addition for Added {
             upgrade_keys: self.upgrade_keys.or(lower.upgrade_keys),
             keep_logs: self.keep_logs.or(lower.keep_logs),
             log_budget: self.log_budget.or(lower.log_budget),
+            packets: self.packets.or(lower.packets),
             acme_dns: self.acme_dns.or(lower.acme_dns),
             place: self.place.or(lower.place),
         }

@@ -171,11 +171,10 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     let mesh =
         mesh::Config { identity: identity.clone(), listen: config.listen, cluster, data: data_dir.path().into() };
     progress.begin("opening the port for other peers");
-    let (mesh, mesh_events) = Mesh::start_with_notices(mesh).await?;
+    let (mesh, mesh_events) = Mesh::start_with_mtu(mesh, settings.packets.mtu).await?;
     let (membership, is_new) = match mode {
         StartMode::Member { membership, invitation, .. } => {
             invitation.into_iter().for_each(|invitation| join::find_inviter(&mesh, invitation));
-            background::spawn(discovery::find_members(mesh.clone(), config.bootstrap.clone(), config.join.clone()));
             (membership, false)
         }
         StartMode::Founder { membership, .. } => (membership, true),
@@ -217,6 +216,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         acme_dns: settings.acme_dns,
         place: settings.place,
         log_retention: settings.log_retention,
+        packets: settings.packets,
         warnings,
     };
     progress.begin("loading the ledger, and setting up containers and their network");
@@ -240,6 +240,7 @@ struct Sockets {
     acme_dns: Option<rialto_node_acme::Dns>,
     place: PlaceSettings,
     log_retention: rialto_node_logs::Retention,
+    packets: rialto_node_network::PacketSettings,
     warnings: Warnings,
 }
 
@@ -312,7 +313,18 @@ impl Peer {
         identity: Identity,
         membership: ClusterMembership,
         (store, restored): (Store, Restored),
-        Sockets { mesh, mesh_events, mut listeners, volume_listen, proxy, acme_dns, place, log_retention, warnings }: Sockets,
+        Sockets {
+            mesh,
+            mesh_events,
+            mut listeners,
+            volume_listen,
+            proxy,
+            acme_dns,
+            place,
+            log_retention,
+            packets,
+            warnings,
+        }: Sockets,
     ) -> Result<Self, PeerError> {
         let me = identity.peer();
         let brain = bootstrap::brain_config(&config, &identity, &membership)?;
@@ -375,6 +387,7 @@ impl Peer {
         let _ = services::place::start(&cx, &config, place, &mesh).await;
         handle.tell(Request::Describe(describe.now())).await;
         host_monitor::report_free_space(&cx);
+        discovery::start(&cx, &config, &mesh);
         bootstrap::log_changed_hardware(me, &config.name, handle).await;
         cx.lasting().supervise(Name::Removal, (), |cx, ()| Box::pin(bootstrap::warn_on_removal(cx)));
 
@@ -396,6 +409,7 @@ impl Peer {
         listeners.identify_dns_clients(sources.clone());
         let mut task_net = None;
         if let Some(network) = network.clone() {
+            network.set_packet_settings(packets);
             let tunnel = TunnelService { network: network.clone(), mesh: mesh.clone() };
             tunnel.start(&cx, SocketAddr::new(config.listen.ip(), listen.port()), volume_listen.port()).await;
             let kept = task_network::keep(&cx, network.clone(), listeners.ports(), etcd.map(|etcd| etcd.port()));

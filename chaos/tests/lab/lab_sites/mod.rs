@@ -1,7 +1,9 @@
 //! Clusters over several sites, with NAT routers between them.
 
 mod faults;
+mod host_changes;
 mod lan;
+mod narrow_paths;
 mod services;
 mod slow_link;
 

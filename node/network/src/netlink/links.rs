@@ -86,9 +86,13 @@ impl Netlink {
 }
 
 async fn one(request: LinkGetRequest) -> io::Result<Option<Link>> {
+    Ok(describe(request).await?.and_then(Link::of))
+}
+
+/// Returns all that the kernel says about an interface, if it exists.
+pub(super) async fn describe(request: LinkGetRequest) -> io::Result<Option<LinkMessage>> {
     match request.execute().try_next().await.map_err(to_io_error) {
-        Ok(message) => Ok(message.and_then(Link::of)),
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
-        Err(error) => Err(error),
+        found => found,
     }
 }

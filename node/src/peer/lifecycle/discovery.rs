@@ -6,18 +6,22 @@ use std::time::Duration;
 use futures::future::join_all;
 use rialto_node_base::invitation::relays;
 use rialto_node_mesh::Mesh;
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
+use rialto_primitives::Backoff;
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
-use super::join::RETRY;
-use crate::config::Bootstrap;
+use crate::config::{Bootstrap, Config};
+use crate::peer::context::Context;
 
 /// Timeout for resolving one name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of addresses that are used of one name.
 const ADDRESSES_MAX: usize = 256;
-/// The first retry of a member that has started. Its delay leaves time to connect to the known addresses.
-const FIRST_RETRY: u32 = 2;
+/// The pauses between searches. The first leaves time to connect to the known addresses.
+const PAUSES: Backoff = Backoff::from_ms(2_000, 20_000);
+/// The number of addresses that are dialled at once.
+const DIALS_MAX: usize = 4;
 
 /// Returns the distinct addresses of all hosts, and a message for each host that has none.
 pub async fn resolve(hosts: &[Bootstrap]) -> (Vec<SocketAddr>, Vec<String>) {
@@ -39,25 +43,49 @@ pub async fn resolve(hosts: &[Bootstrap]) -> (Vec<SocketAddr>, Vec<String>) {
     (addresses, errors)
 }
 
-/// Dials the bootstrap addresses and the relays of the token until this member has reached another. The others may all
-/// have moved while it was off.
-pub async fn find_members(mesh: Mesh, mut hosts: Vec<Bootstrap>, token: Option<String>) {
-    let relays = token.as_deref().map(relays).unwrap_or_default();
+/// Looks for members at the bootstrap addresses and at the relays of the token, whenever one is missing. It may have moved.
+pub fn start(cx: &Context, config: &Config, mesh: &Mesh) {
+    let relays = config.join.as_deref().map(relays).unwrap_or_default();
+    let mut hosts = config.bootstrap.clone();
     hosts.extend(relays.iter().filter_map(|relay| relay.to_string().parse::<Bootstrap>().ok()));
-    let mut attempt = FIRST_RETRY;
-    while !hosts.is_empty() {
-        sleep(RETRY.delay(attempt)).await;
-        attempt = attempt.saturating_add(1);
-        if mesh.reaches_member() {
+    if !hosts.is_empty() {
+        cx.supervise(Name::Discovery, (mesh.clone(), hosts), |cx, (mesh, hosts)| Box::pin(follow(cx, mesh, hosts)));
+    }
+}
+
+async fn follow(cx: &Context, mesh: &Mesh, hosts: &[Bootstrap]) -> Result<(), Failure> {
+    let mut pauses = PAUSES;
+    loop {
+        succeeded();
+        sleep(pauses.fail()).await;
+        let changed = cx.handle.cluster_change();
+        if !mesh.reaches_member() || cx.watch(|view| view.pairs().iter().any(|pair| pair.is_down)).await? {
+            search(mesh, hosts).await;
+        } else {
+            pauses.reset();
+            changed.await.or_closed()?;
+        }
+    }
+}
+
+/// Resolves the names again. A peer that is alone dials until it has reached a member. Any other dials the new addresses.
+async fn search(mesh: &Mesh, hosts: &[Bootstrap]) {
+    let (mut addresses, _) = resolve(hosts).await;
+    let is_alone = !mesh.reaches_member();
+    if !is_alone {
+        mesh.remove_known(&mut addresses);
+    }
+    for batch in addresses.chunks(DIALS_MAX) {
+        join_all(batch.iter().map(|address| dial(mesh, *address))).await;
+        if is_alone && mesh.reaches_member() {
             return;
         }
-        for address in resolve(&hosts).await.0 {
-            if let Err(error) = mesh.identify(address).await {
-                tracing::debug!(%address, %error, "no peer at a bootstrap address");
-            }
-            if mesh.reaches_member() {
-                return;
-            }
-        }
+    }
+}
+
+async fn dial(mesh: &Mesh, address: SocketAddr) {
+    match mesh.identify(address).await {
+        Ok(peer) => mesh.path_came_up(&[peer]),
+        Err(error) => tracing::debug!(%address, %error, "no peer at a bootstrap address"),
     }
 }

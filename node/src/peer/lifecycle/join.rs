@@ -32,7 +32,7 @@ use crate::config::{Bootstrap, Config};
 use crate::peer::PeerError;
 
 /// The delays between attempts to reach a member.
-pub(super) const RETRY: Backoff = Backoff::from_ms(500, 30_000);
+const RETRY: Backoff = Backoff::from_ms(500, 30_000);
 /// How long one member may take to respond before the next one is asked too.
 const NEXT_MEMBER: Duration = Duration::from_secs(2);
 /// How long the inviter may take to respond before the relays are asked too.

@@ -19,6 +19,7 @@ use rialto_protocol::model::{Executor, Range, Resources};
 use rialto_protocol::{Event, Input};
 use tokio::time::MissedTickBehavior;
 
+use super::flaps::Flaps;
 use crate::config::Config;
 use crate::machine::{self, Load};
 use crate::peer::adapters::images::names;
@@ -95,6 +96,7 @@ async fn measure(cx: &Context, monitor: &Monitor, reported: &mut Description) ->
     let mut ticks = tokio::time::interval(MEASURE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut disk_full = false;
+    let mut flaps = Flaps::new();
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
@@ -108,6 +110,7 @@ async fn measure(cx: &Context, monitor: &Monitor, reported: &mut Description) ->
         report_free_space(cx);
         cx.events.send(measured).await.or_closed()?;
         succeeded();
+        flaps.settle().await;
         let host = describe.host();
         if identified.replace(host.clone()).as_ref() != Some(&host) {
             cx.handle.tell(Request::Identify(host)).await;

@@ -11,6 +11,7 @@
 //!   ports that confine the tasks of other machines.
 //! - `tunnel` runs the tunnel, keeps its table up to date, and publishes its key.
 //! - `place` reports the machine's network segments, and which members have dialled it.
+//! - `flaps` delays the reports of addresses while a link flaps.
 //! - `floating` takes, renews and gives up floating addresses.
 //! - `overflow` reports the overflow range, and any network of the machine that overlaps it.
 //! - `sibling_hosts` keeps `/etc/hosts` of the tasks on the host network up to date.
@@ -34,6 +35,7 @@ pub mod certificates;
 pub mod copies;
 pub mod disk_monitor;
 mod etcd_clients;
+mod flaps;
 pub mod floating;
 mod hardware;
 pub mod host_monitor;

@@ -46,15 +46,19 @@ impl Place {
         callers.mark_changed();
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut flaps = super::flaps::Flaps::new();
         loop {
             tokio::select! {
-                _ = checks.tick() => self.report_segments(cx).await?,
-                Ok(()) = callers.changed() => {
-                    let called = PlaceFact::Called(callers.borrow_and_update().clone());
-                    cx.send(Input::Place(Box::new(called))).await?;
-                    sleep(CALLERS_INTERVAL).await;
-                }
+                           _ = checks.tick() => {
+            flaps.settle().await;
+            self.report_segments(cx).await?;
             }
+                           Ok(()) = callers.changed() => {
+                               let called = PlaceFact::Called(callers.borrow_and_update().clone());
+                               cx.send(Input::Place(Box::new(called))).await?;
+                               sleep(CALLERS_INTERVAL).await;
+                           }
+                       }
             succeeded();
         }
     }

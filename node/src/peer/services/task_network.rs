@@ -22,7 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use super::addresses::over_ipv4;
 use crate::peer::context::Context;
 
-/// Interval between checks that the kernel's state has not drifted.
+/// Interval between checks for the changes that the kernel does not report.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay between a change of the host's firewall and the next check. A reload consists of many changes.
 const FIREWALL_DELAY: Duration = Duration::from_millis(300);
@@ -122,6 +122,7 @@ async fn follow(cx: &Context, network: &Network, mut listeners: Listeners, etcd:
                 check_is_near = true;
                 ticks.reset_after(FIREWALL_DELAY);
             }
+            () = reconciler.needs_repair() => reconciler.device_changed(),
             Ok(()) = probe_results.changed() => {}
             Ok(()) = path_changes.changed() => {}
             Ok(()) = findings.changed() => {}

@@ -44,7 +44,9 @@ impl TunnelService {
     /// Adopts the tunnel of an earlier daemon, and follows the view until `closing` is cancelled. Call it before the
     /// task network's first update. `listen` is the mesh's address.
     pub async fn start(self, cx: &Context, listen: SocketAddr, volume_port: u16) {
-        let settings = Settings::new(&cx.data, self.network.tunnel_device(), path::mac(&cx.me), listen);
+        let mut settings = Settings::new(&cx.data, self.network.tunnel_device(), path::mac(&cx.me), listen);
+        let packets = self.network.packet_settings();
+        (settings.mtu, settings.no_offload) = (packets.mtu, packets.no_offload);
         let tunnel = Tunnel::start(settings, cx.closing.clone());
         self.network.attach_tunnel(tunnel.clone(), listen.port(), volume_port);
         let file = cx.data.join(FINDINGS_FILE);
@@ -86,6 +88,7 @@ impl TunnelService {
             cx.first_contact().await?;
         }
         let (mut published, mut encrypted, mut pace) = (None, BTreeSet::new(), Pace::full());
+        let mut unadvertised = self.mesh.unadvertised_addresses();
         loop {
             let changed = cx.handle.cluster_change();
             let read = cx.watch(move |view| wanted(view, me, is_wanted)).await?;
@@ -94,8 +97,13 @@ impl TunnelService {
             let stays = |pair: &Pair| pair.mode == PairMode::Undecided && encrypted.contains(&pair.peer);
             encrypted =
                 members.iter().filter(|pair| pair.mode.uses_tunnel() || stays(pair)).map(|pair| pair.peer).collect();
+            let found = unadvertised.borrow_and_update().clone();
             if let Some(table) = &mut table {
                 table.peers = members.iter().filter_map(|pair| peer(pair, encrypted.contains(&pair.peer))).collect();
+                for peer in &mut table.peers {
+                    let address = found.get(&PeerId(peer.id)).filter(|address| !peer.addresses.contains(address));
+                    peer.addresses.splice(..0, address.copied());
+                }
             }
             if table.is_some() && !is_wanted {
                 // The replies to the tunnel's first packets must not leave in plain text.
@@ -118,6 +126,7 @@ impl TunnelService {
             tokio::select! {
                 is_running = changed => is_running.or_closed()?,
                 Ok(()) = status.changed() => {}
+                Ok(()) = unadvertised.changed() => {}
             }
         }
     }
