@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::client::Client;
 use super::{backend_file, deploy};
-use crate::{TIMEOUT, cluster_of, tool};
+use crate::{TIMEOUT, require_lab, tool};
 
 /// The indexes of the machines outside the cluster.
 const VISITOR: usize = 2;
@@ -32,18 +32,18 @@ const SHOP: &str = "services:
 const NGINX: &str = r#"cd /tmp
 echo "$CERTIFICATE" >site.pem
 cat >nginx.conf <<END
-daemon off; master_process off; pid /tmp/nginx.pid; events {}
+user root; daemon off; master_process off; pid /tmp/nginx.pid; events {}
 http {
   access_log off; ssl_certificate /tmp/site.pem; ssl_certificate_key /tmp/site.pem;
   client_body_temp_path /tmp; proxy_temp_path /tmp; fastcgi_temp_path /tmp; uwsgi_temp_path /tmp; scgi_temp_path /tmp;
   server {
     listen 80; listen 443 ssl proxy_protocol; listen 8443 ssl;
-    set_real_ip_from $RIALTO_PROXIES; real_ip_header proxy_protocol;
+    $(echo "$RIALTO_PROXIES" | tr , '\n' | sed 's/.*/set_real_ip_from &;/') real_ip_header proxy_protocol;
     return 200 "port: \$server_port\nclient: \$remote_addr\npath: \$uri\n";
   }
 }
 END
-exec "$NGINX" -e stderr -c /tmp/nginx.conf"#;
+exec "$PROGRAM" -e stderr -c /tmp/nginx.conf"#;
 
 /// Ends a program with the test.
 struct Running(Child);
@@ -57,13 +57,21 @@ impl Drop for Running {
 
 #[test]
 fn real_apps_work_behind_routes_and_a_balancer_in_front() {
-    let Some(lab) = cluster_of(2, 4) else { return };
+    if !require_lab() {
+        return;
+    }
+    let nginx = tool("nginx");
+    let mut lab = Lab::new(4).unwrap();
+    if let Some(nginx) = &nginx {
+        lab.set_flags(&["--allow", &format!("bind={}", prefix_of(nginx))]);
+    }
+    lab.found_with(2).unwrap();
     deploy(&lab, "shop", SHOP);
     let client = Client::new(&lab, VISITOR).trusting_cluster(lab.machine(0));
     headers_are_set_and_text_is_compressed(&lab, &client);
     another_app_decides_on_requests(&lab, &client);
     passwords_that_admit_nobody_are_refused(&lab);
-    if let Some(nginx) = tool("nginx") {
+    if let Some(nginx) = nginx {
         nginx_keeps_its_own_certificate(&lab, &client, &nginx);
     }
     match Path::new("/usr/lib/python3/dist-packages/socketio").exists() {
@@ -73,6 +81,11 @@ fn real_apps_work_behind_routes_and_a_balancer_in_front() {
     if require_program("haproxy") {
         haproxy_works_in_front(&lab, &client);
     }
+}
+
+/// The directory in which a program is installed. The image `host` may hide it.
+fn prefix_of(program: &Path) -> String {
+    program.ancestors().nth(2).unwrap().display().to_string()
 }
 
 fn addresses(lab: &Lab) -> [Ipv4Addr; 2] {
@@ -130,11 +143,11 @@ fn nginx_keeps_its_own_certificate(lab: &Lab, client: &Client, nginx: &Path) {
     let files = ["-out", &certificate, "-keyout", &key];
     run("openssl", &request.split_whitespace().chain(files).collect::<Vec<_>>()).unwrap();
     let [certificate, key] = [certificate, key].map(|file| fs::read_to_string(file).unwrap());
-    let tools = nginx.ancestors().nth(2).unwrap().display();
+    let tools = prefix_of(nginx);
     let service = json!({
         "image": "host",
         "command": ["sh", "-ec", NGINX.replace('$', "$$")],
-        "environment": {"CERTIFICATE": format!("{certificate}{key}"), "NGINX": nginx},
+        "environment": {"CERTIFICATE": format!("{certificate}{key}"), "PROGRAM": nginx},
         "volumes": [format!("{tools}:{tools}:ro")],
         "x-rialto": {"routes": [
             {"host": "own.test", "passthrough": {"port": 443, "proxy_protocol": true}},
