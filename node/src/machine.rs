@@ -171,6 +171,18 @@ pub(crate) fn prefixes() -> Vec<Prefix> {
     prefixes.collect()
 }
 
+/// Returns the private IPv4 addresses without a prefix, as routed networks of providers have them. The address of a
+/// point-to-point interface belongs to a VPN, and is left out.
+pub(crate) fn routed_addresses() -> Vec<IpAddr> {
+    let addresses = getifaddrs().into_iter().flatten().filter_map(|interface| {
+        let (ip, mask) = (interface.address?.as_sockaddr_in()?.ip(), interface.netmask?.as_sockaddr_in()?.ip());
+        let is_lan = interface.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_BROADCAST);
+        let is_own = !is_private_bridge(&interface.interface_name) && !is_floating_label(&interface.interface_name);
+        (is_lan && is_own && ip.is_private() && mask.is_broadcast()).then_some(ip.into())
+    });
+    addresses.collect()
+}
+
 pub(crate) fn is_private_bridge(interface: &str) -> bool {
     // Docker names its bridges after network ids. Names such as `br-lan` belong to the host.
     let is_id = |rest: &str| rest.len() == 12 && rest.bytes().all(|byte| byte.is_ascii_hexdigit());

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rialto_data::base::ids::{ClusterId, InvitationId, PeerId};
+use rialto_data::model::Range;
 use rialto_data::wire;
 use serde::{Deserialize, Serialize};
 
@@ -52,23 +53,34 @@ pub struct Invitation {
     pub addresses: Vec<String>,
 }
 
-/// The contents of a reusable invitation's token. It also decodes as an [`Invitation`].
+/// All that a token can contain. It also decodes as an [`Invitation`].
 #[derive(Serialize, Deserialize)]
-struct Reusable {
+struct Contents {
     cluster: ClusterId,
     inviter: PeerId,
     invitation: InvitationId,
     secret: Secret,
     addresses: Vec<String>,
-    /// Other members that can accept the invitation, with their addresses.
+    /// Other members that can accept a reusable invitation, with their addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     members: Vec<(PeerId, Vec<String>)>,
+    /// The addresses of members that forward to an inviter behind NAT.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    relays: Vec<String>,
+    /// The cluster's task range, unless it is the default one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    task_range: Option<Range>,
+}
+
+impl Contents {
+    fn of(token: &str) -> Option<Self> {
+        wire::decode(&payload(token).ok()?).ok()
+    }
 }
 
 /// Adds other members to a token. Returns the token and the number of members in it, including the inviter.
 pub fn with_members(token: String, mut members: Vec<(PeerId, Vec<String>)>) -> (String, u32) {
-    let Ok(Invitation { cluster, inviter, invitation, secret, addresses }) = Invitation::parse(&token) else {
-        return (token, 1);
-    };
+    let Some(contents) = Contents::of(&token) else { return (token, 1) };
     for (_, addresses) in &mut members {
         addresses.retain(|address| address.parse::<SocketAddr>().is_ok());
         addresses.truncate(MEMBER_ADDRESSES_MAX);
@@ -76,48 +88,40 @@ pub fn with_members(token: String, mut members: Vec<(PeerId, Vec<String>)>) -> (
     members.retain(|(_, addresses)| !addresses.is_empty());
     members.truncate(MEMBERS_MAX);
     let count = members.len() as u32 + 1;
-    (to_token(&Reusable { cluster, inviter, invitation, secret, addresses, members }), count)
+    (to_token(&Contents { members, ..contents }), count)
 }
 
 /// Returns a copy of a token's invitation for each member other than the inviter, with that member in the inviter's
 /// place.
 pub fn alternatives(token: &str) -> Vec<Invitation> {
-    let Some(Reusable { cluster, invitation, secret, members, .. }) =
-        payload(token).ok().and_then(|bytes| wire::decode(&bytes).ok())
-    else {
-        return Vec::new();
-    };
+    let Some(Contents { cluster, invitation, secret, members, .. }) = Contents::of(token) else { return Vec::new() };
     let at = |(inviter, addresses)| Invitation { cluster, inviter, invitation, secret: secret.clone(), addresses };
     members.into_iter().take(MEMBERS_MAX).map(at).collect()
 }
 
-/// The contents of a token whose inviter may be behind NAT. It also decodes as an [`Invitation`].
-#[derive(Serialize, Deserialize)]
-struct Relayed {
-    cluster: ClusterId,
-    inviter: PeerId,
-    invitation: InvitationId,
-    secret: Secret,
-    addresses: Vec<String>,
-    /// The addresses of members that forward to the inviter.
-    relays: Vec<String>,
-}
-
 /// Adds relays to the token of a counted invitation.
 pub fn with_relays(token: String, relays: &[SocketAddr]) -> String {
-    match Invitation::parse(&token) {
-        Ok(Invitation { cluster, inviter, invitation, secret, addresses }) if !relays.is_empty() => {
-            let relays = relays.iter().take(RELAYS_MAX).map(SocketAddr::to_string).collect();
-            to_token(&Relayed { cluster, inviter, invitation, secret, addresses, relays })
-        }
-        _ => token,
-    }
+    let relays = relays.iter().take(RELAYS_MAX).map(SocketAddr::to_string).collect();
+    Contents::of(&token).map_or(token, |contents| to_token(&Contents { relays, ..contents }))
 }
 
 /// Returns the addresses of a token's relays.
 pub fn relays(token: &str) -> Vec<SocketAddr> {
-    let relayed = payload(token).ok().and_then(|bytes| wire::decode::<Relayed>(&bytes).ok());
-    relayed.iter().flat_map(|one| &one.relays).filter_map(|address| address.parse().ok()).take(RELAYS_MAX).collect()
+    let relays = Contents::of(token).into_iter().flat_map(|contents| contents.relays);
+    relays.filter_map(|address| address.parse().ok()).take(RELAYS_MAX).collect()
+}
+
+/// Adds the cluster's task range to a token.
+#[doc(hidden)]
+pub fn with_task_range(token: String, range: Range) -> String {
+    let task_range = Some(range).filter(|range| *range != Range::DEFAULT);
+    Contents::of(&token).map_or(token, |contents| to_token(&Contents { task_range, ..contents }))
+}
+
+/// Returns the task range of a token's cluster.
+#[doc(hidden)]
+pub fn task_range(token: &str) -> Range {
+    Contents::of(token).and_then(|contents| contents.task_range).unwrap_or_default()
 }
 
 /// The reason why a token is invalid.
@@ -239,9 +243,13 @@ mod tests {
         let addresses = vec!["[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff%4294967295]:65535".to_string(); ADDRESSES_MAX];
         let first = Invitation { addresses: addresses.clone(), ..invitation() };
         assert_eq!(alternatives(&first.encode()), []);
-        let (token, count) =
-            with_members(first.encode(), (10..30).map(|n| (PeerId([n; 32]), addresses.clone())).collect());
+        let range = "192.168.240.0/20".parse().unwrap();
+        let (token, count) = with_members(
+            with_task_range(first.encode(), range),
+            (10..30).map(|n| (PeerId([n; 32]), addresses.clone())).collect(),
+        );
         assert_eq!((Invitation::parse(&token), count), (Ok(first.clone()), 9));
+        assert_eq!((task_range(&token), task_range(&first.encode())), (range, Range::DEFAULT));
         let others = alternatives(&token);
         let second = Invitation { inviter: PeerId([10; 32]), addresses: addresses[..3].to_vec(), ..first };
         assert_eq!((others.len(), &others[0]), (8, &second));

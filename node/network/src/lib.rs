@@ -115,6 +115,7 @@ pub use confinement::Separation;
 pub use dns_port::DNS_PORT;
 use namespace::{Namespace, TaskLink};
 use netlink::{Link, Netlink, Route};
+pub use overflow::host_networks;
 pub use packet_settings::PacketSettings;
 pub use pairs::Findings;
 pub use path::Overlay;

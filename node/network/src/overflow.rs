@@ -1,10 +1,12 @@
 //! This machine's side of the overflow range: the check for conflicts, and the ranges that the network covers.
 
+use std::io;
 use std::sync::{MutexGuard, PoisonError};
 
 use rialto_data::model::Ranges;
-use rialto_data::model::network::{Block, OverflowRange, OverflowSetting};
+use rialto_data::model::network::{Block, HostNetworks, OverflowRange, OverflowSetting};
 
+use super::netlink::Netlink;
 use super::{Network, is_peers_link};
 
 #[derive(Default)]
@@ -28,10 +30,10 @@ impl Network {
     pub async fn check_overflow(&self, range: Option<OverflowRange>) -> OverflowSetting {
         let mut conflict = None;
         if let Some(range) = range {
-            conflict = self.0.netlink.foreign_route(range.block(), is_peers_link).await.unwrap_or_else(|error| {
-                tracing::warn!(%error, "cannot compare the overflow range with this machine's routes");
-                None
-            });
+            match self.0.netlink.foreign_networks(is_peers_link).await {
+                Ok(networks) => conflict = networks.conflict(range.block()),
+                Err(error) => tracing::warn!(%error, "cannot compare the overflow range with this machine's routes"),
+            }
         }
         self.overflow().free = range.filter(|_| conflict.is_none());
         OverflowSetting::new(range, conflict)
@@ -57,6 +59,12 @@ impl Network {
     fn overflow(&self) -> MutexGuard<'_, Overflow> {
         self.0.overflow.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the networks that other programs have configured on this machine. It needs no privileges.
+#[doc(hidden)]
+pub async fn host_networks() -> io::Result<HostNetworks> {
+    Netlink::open()?.foreign_networks(is_peers_link).await
 }
 
 /// Returns the nftables expression that matches the addresses of these blocks.

@@ -1,8 +1,10 @@
 //! Chooses how to reach the tasks of another machine: by a direct route or through VXLAN.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use rialto_data::base::ids::PeerId;
+use rialto_data::model::place::{is_inner, is_private};
 
 use super::netlink::{Address, Mac};
 
@@ -61,6 +63,36 @@ pub(crate) fn is_on_segment(own: &[Address], other: IpAddr) -> bool {
     own.iter().any(|own| own.ip == other || shares(own.ip, own.prefix, other))
 }
 
+/// Returns the interfaces whose IPv4 addresses are all public.
+pub(crate) fn public_links(own: &[Address]) -> BTreeSet<u32> {
+    let of = |is_inside: bool| -> BTreeSet<u32> {
+        let own = own.iter().filter(|own| own.ip.is_ipv4() && (is_private(own.ip) || is_inner(own.ip)) == is_inside);
+        own.map(|own| own.link).collect()
+    };
+    &of(false) - &of(true)
+}
+
+/// Returns the script that keeps VXLAN to the private ones of `addresses` from the public interfaces. It would follow
+/// the default route if the private network's route vanished. `table` must exist.
+pub(crate) fn private_guard(table: &str, own: &[Address], addresses: impl Iterator<Item = IpAddr>) -> String {
+    let private: BTreeSet<IpAddr> = addresses.filter(|ip| ip.is_ipv4() && is_inner(*ip)).collect();
+    let private: Vec<String> = private.iter().map(IpAddr::to_string).collect();
+    let links: Vec<String> = public_links(own).iter().map(u32::to_string).collect();
+    if private.is_empty() || links.is_empty() {
+        return String::new();
+    }
+    let (private, links) = (private.join(", "), links.join(", "));
+    format!(
+        "table inet {table} {{
+  chain output {{
+    type filter hook output priority 0; policy accept;
+    udp dport {VXLAN_PORT} @th,96,24 {VXLAN_NUMBER} meta oif {{ {links} }} ip daddr {{ {private} }} drop
+  }}
+}}
+"
+    )
+}
+
 /// Returns whether `other` is on the same segment as `own/prefix`.
 fn shares(own: IpAddr, prefix: u8, other: IpAddr) -> bool {
     let (own, other, bits) = match (own, other) {
@@ -115,6 +147,15 @@ mod tests {
             let theirs: Vec<IpAddr> = theirs.iter().map(|text| ip(text)).collect();
             assert_eq!(Path::choose(&own, &theirs, overlay), expected, "{theirs:?} {overlay:?}");
         }
+    }
+
+    #[test]
+    fn vxlan_to_a_private_address_is_kept_from_public_interfaces() {
+        let own = [("127.0.0.1", 1), ("203.0.113.5", 2), ("fd00::5", 2), ("10.0.0.5", 3), ("198.51.100.5", 3)];
+        let own = own.map(|(own, link)| Address { ip: ip(own), prefix: 32, link, has_hops: true });
+        let guard = |own: &[Address], theirs: &[&str]| private_guard("t", own, theirs.iter().map(|text| ip(text)));
+        assert!(guard(&own, &["10.0.0.9", "203.0.113.9"]).contains("meta oif { 2 } ip daddr { 10.0.0.9 } drop"));
+        assert_eq!([guard(&own, &["203.0.113.9"]), guard(&own[3..], &["10.0.0.9"])], ["", ""]);
     }
 
     #[test]

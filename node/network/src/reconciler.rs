@@ -358,6 +358,7 @@ impl Reconciler {
         let inner = self.network.0.clone();
         let silent = self.client_addresses.silent_for(inner.round_trip.wait(SUSPECT_AFTER, 10));
         let needs_other_paths = self.routes.fallback.update(&silent);
+        inner.hops.publish_silent(&silent, &self.routes.own);
         let doubted = machines.others.iter().filter(|machine| silent.contains(&machine.subnet));
         self.address_search.update(&self.network, &self.routes.own, doubted);
         let (findings, others) = (inner.findings.borrow().clone(), machines.others.clone());

@@ -11,9 +11,11 @@ use rialto_data::base::ids::PeerId;
 use rialto_data::model::Subnet;
 use rialto_data::model::desired_network::MachineNet;
 use rialto_node_tunnel::table::Path as TunnelPath;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Network;
+use super::netlink::Address;
 use super::path::Path;
 use super::ping::{Ping, RoundTrip};
 use super::return_probe::PROBE_MARK;
@@ -158,11 +160,12 @@ impl Hop {
 pub struct Hops {
     hops: Arc<Mutex<BTreeMap<Subnet, Hop>>>,
     round_trip: RoundTrip,
+    silent: watch::Sender<BTreeSet<PeerId>>,
 }
 
 impl Hops {
     pub fn new(round_trip: RoundTrip) -> Self {
-        Self { hops: Arc::default(), round_trip }
+        Self { hops: Arc::default(), round_trip, silent: watch::Sender::default() }
     }
 
     /// Sets the routes. An unchanged one keeps the results of its probes.
@@ -184,6 +187,19 @@ impl Hops {
     /// Whether the route to a machine has answered recent probes.
     pub fn is_working(&self, subnet: Subnet) -> bool {
         self.lock().get(&subnet).is_some_and(|hop| hop.echoes.health(Instant::now()) == PathHealth::Working)
+    }
+
+    /// Publishes those of the `doubted` machines whose plain path answers no probe of any kind. A peer on this host
+    /// never answers, and needs no path.
+    pub fn publish_silent(&self, doubted: &BTreeSet<Subnet>, own: &[Address]) {
+        let (hops, now) = (self.lock(), Instant::now());
+        let is_silent = |hop: &&Hop| {
+            let Way::Plain(Path::Direct(at) | Path::Tunnel(at)) = hop.way else { return false };
+            hop.echoes.health(now) == PathHealth::Silent && !at.is_loopback() && own.iter().all(|own| own.ip != at)
+        };
+        let silent =
+            doubted.iter().filter_map(|subnet| hops.get(subnet)).filter(is_silent).map(|hop| hop.peer).collect();
+        self.silent.send_if_modified(|before| std::mem::replace(before, silent) != *before);
     }
 
     /// Sends the probe of `return_probe` to each machine, and reports the replies that arrive meanwhile. Those in
@@ -241,6 +257,12 @@ impl Hops {
 }
 
 impl Network {
+    /// Watches the machines whose plain path answers no probes.
+    #[doc(hidden)]
+    pub fn silent_paths(&self) -> watch::Receiver<BTreeSet<PeerId>> {
+        self.0.hops.silent.subscribe()
+    }
+
     /// Returns the paths as the last probes found them, sorted by peer. It sends nothing.
     #[doc(hidden)]
     pub fn paths(&self) -> Vec<PathReport> {

@@ -9,13 +9,13 @@ use nix::sys::socket::{getsockopt, sockopt};
 use rialto_data::base::ids::PeerId;
 use rialto_data::model::desired_network::MachineNet;
 use rialto_data::model::network::{Block, SUBNET_BITS};
-use rialto_data::model::place::PairMode;
+use rialto_data::model::place::{PairMode, is_inner, is_private};
 use rialto_data::model::{Ranges, Subnet};
 
 use super::fallback::{Fallback, PROBE_PREFIX};
 use super::netlink::{Address, Route};
 use super::pairs::Pairs;
-use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac};
+use super::path::{Path, VXLAN_NUMBER, VXLAN_PORT, mac, private_guard, public_links};
 use super::path_mtu::{PACKET_MIN, PathMtu, Target};
 use super::report::{Hop, Way};
 use super::tables::Tables;
@@ -112,7 +112,10 @@ impl Routes {
         let needs_tap =
             others.iter().any(|machine| pairs.get(&machine.peer).is_some_and(|pair| pair.mode.uses_tunnel()));
         // A packet may arrive as soon as the device is up, and its reply must not follow the default route.
-        let needs_fence = wanted.has_strangers || pairs.values().any(|pair| pair.mode != PairMode::Plain);
+        let is_plain = pairs.values().all(|pair| pair.mode == PairMode::Plain);
+        // A route through a private network vanishes with its interface.
+        let is_exposed = !pairs.is_empty() && !public_links(&self.own).is_empty();
+        let needs_fence = wanted.has_strangers || !is_plain || is_exposed;
         let fenced = if needs_fence { self.fence(range.tasks().collect()).await } else { Ok(()) };
         let tap = self.network.set_up_tap(*subnet, &addresses, needs_tap).await;
         self.tap = tap.as_ref().ok().copied().flatten();
@@ -123,6 +126,7 @@ impl Routes {
         reached = reached.and(if needs_fence { fenced } else { self.fence(blocks).await });
 
         let before: BTreeMap<Subnet, Route> = self.of_tasks().map(|route| (Subnet::of(route.to), *route)).collect();
+        self.follow_source(pairs);
         let (mut routes, mut near, mut ways) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
         let (mut chosen, mut faults) = (BTreeMap::new(), RoutingFaults::default());
         self.mtus.paths.clear();
@@ -169,7 +173,10 @@ impl Routes {
         reached = reached.and(self.replace(routes, tables).await);
         if self.vxlan.is_some() {
             let plain = others.iter().filter(|machine| !self.sealed.contains(&machine.subnet));
-            reached = reached.and(tables.guard_tunnel(rules::tunnel(&inner.names.tunnel, plain)).await);
+            let neighbours = pairs.values().flat_map(|pair| pair.neighbour_at.iter().copied());
+            let name = &inner.names.tunnel;
+            let guard = rules::tunnel(name, plain) + &private_guard(name, &self.own, neighbours);
+            reached = reached.and(tables.guard_tunnel(guard).await);
         } else if is_first && inner.netlink.index(&inner.names.tunnel).await?.is_some() {
             // The interface of an earlier run would accept plain packets from machines that are now encrypted.
             reached = reached.and(tables.remove_tunnel(&self.network).await);
@@ -184,6 +191,17 @@ impl Routes {
         inner.hops.replace(others.iter().filter_map(hop));
         inner.seen.lock().unwrap_or_else(PoisonError::into_inner).faults = faults;
         reached
+    }
+
+    /// Gives up the VXLAN interface if its source address suits no neighbour, as after a move to a private network.
+    fn follow_source(&mut self, pairs: &Pairs) {
+        let plain = || pairs.values().filter(|pair| pair.mode == PairMode::Plain);
+        let Some((_, local)) = self.vxlan.filter(|_| plain().all(|pair| !pair.neighbour_at.is_empty())) else { return };
+        let mut sources = plain().flat_map(|pair| &pair.neighbour_at).filter_map(|at| local_for(*at, &self.own).ok());
+        let is_public = |ip: IpAddr| !is_private(ip) && !is_inner(ip);
+        if is_public(local) && sources.next().is_some_and(|first| !is_public(first) && !sources.any(is_public)) {
+            self.vxlan = None;
+        }
     }
 
     /// Returns the path to a machine, unless its packets must not travel in plain text. `before` is its present route.

@@ -3,6 +3,8 @@
 //! The first address is a guess. It is wrong if, for example, only a VPN connects two private networks. Silence alone
 //! changes nothing, because the machine may ignore probes. Its peer must also be unreachable at the present address,
 //! and accept a connection at another.
+//!
+//! The result counts only for a pair for which the brain has proved no address, as beside an older peer.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -11,6 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use rialto_data::base::ids::PeerId;
 use rialto_data::model::desired_network::MachineNet;
+use rialto_data::model::place::is_inner;
 use rialto_node_base::background;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -84,12 +87,7 @@ fn better(present: Result<IpAddr, ErrorKind>, others: &[Result<IpAddr, ErrorKind
 
 /// An outage of a private network must not move plain traffic to the internet. One VXLAN interface serves one family.
 fn may_replace(present: IpAddr, other: IpAddr) -> bool {
-    let is_private = |ip: IpAddr| match ip {
-        // Tailscale uses the shared address space 100.64.0.0/10 (RFC 6598).
-        IpAddr::V4(ip) => ip.is_private() || ip.to_bits() >> 22 == 0x6440_0000 >> 22,
-        IpAddr::V6(ip) => ip.is_unique_local(),
-    };
-    other != present && other.is_ipv4() == present.is_ipv4() && (is_private(other) || !is_private(present))
+    other != present && other.is_ipv4() == present.is_ipv4() && (is_inner(other) || !is_inner(present))
 }
 
 #[cfg(test)]

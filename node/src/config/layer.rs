@@ -68,7 +68,7 @@ pub struct Layer {
     #[arg(long, value_name = "IP:PORT|none")]
     pub etcd: Option<Address>,
     /// Address range for tasks and services, identical on every peer; with `none`, tasks use the host network [default:
-    /// 10.208.0.0/12]
+    /// that of the token's cluster; a new cluster takes 10.208.0.0/12 unless this machine uses it]
     #[arg(long, value_name = "RANGE|none")]
     pub task_range: Option<TaskRange>,
     /// Address range for the tasks of further machines once the task range is full, identical on every peer [default:

@@ -10,6 +10,7 @@ use serde::Deserialize;
 #[serde(rename_all = "kebab-case", default)]
 pub(super) struct PlaceFlags {
     /// Site of this machine, unless it has the label `site`; machines that name the same site exchange plain traffic
+    /// over a private network
     /// [default: the site of a member on the same network segment, or else a new site]
     #[arg(long, value_name = "NAME")]
     site: Option<String>,
@@ -22,12 +23,14 @@ pub(super) struct PlaceFlags {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 enum Encrypt {
-    /// Except on a shared private network segment, and within a named site
+    /// Except on a shared private network segment, and on a private network within a named site
     Auto,
     /// With every machine
     Always,
+    /// Never within a named site, not even between public addresses, if both machines say so
+    BetweenSites,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Deserialize)]
@@ -58,6 +61,7 @@ impl PlaceFlags {
         let mut settings = PlaceSettings::default();
         settings.site = self.site;
         settings.encrypts_always = self.encrypt == Some(Encrypt::Always);
+        settings.trusts_site = self.encrypt == Some(Encrypt::BetweenSites);
         settings.never_relays = self.relay == Some(Relay::Never);
         Ok(settings)
     }

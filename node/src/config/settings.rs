@@ -9,6 +9,7 @@ use clap::Parser;
 use rialto_node_acme::Dns;
 use rialto_node_logs::Retention;
 use rialto_node_network::PacketSettings;
+use rialto_protocol::model::Range;
 use rialto_protocol::model::place::PlaceSettings;
 use serde::Deserialize;
 
@@ -41,6 +42,8 @@ pub struct Settings {
     /// How the machine changes DNS records for ACME challenges, if it can.
     pub(crate) acme_dns: Option<Dns>,
     pub(crate) place: PlaceSettings,
+    /// Whether the user has set the task range. Otherwise the peer replaces the default with its cluster's.
+    pub(crate) has_task_range: bool,
     pub(crate) log_retention: Retention,
     pub(crate) packets: PacketSettings,
 }
@@ -49,7 +52,7 @@ impl Settings {
     /// Reads the flags, the variables and the file. `args` starts with the program name.
     pub fn read(args: &[String], environment: &Environment<'_>) -> Result<Self, ConfigError> {
         let (
-            config,
+            (config, has_task_range),
             Added {
                 volume_port,
                 http,
@@ -67,6 +70,7 @@ impl Settings {
         Ok(Self {
             config,
             packets: packets.resolve().map_err(ConfigError::Invalid)?,
+            has_task_range,
             log_filter: (environment.variable)(crate::logging::FILTER_VARIABLE),
             volume_port,
             http,
@@ -97,6 +101,7 @@ impl Settings {
 impl From<Config> for Settings {
     fn from(config: Config) -> Self {
         Self {
+            has_task_range: config.task_range != Some(Range::DEFAULT),
             config,
             packets: PacketSettings::default(),
             log_filter: None,
@@ -168,7 +173,8 @@ impl Addition for Added {
     }
 }
 
-fn read<A: Addition>(args: &[String], environment: &Environment<'_>) -> Result<(Config, A), ConfigError> {
+/// Also returns whether any source sets the task range.
+fn read<A: Addition>(args: &[String], environment: &Environment<'_>) -> Result<((Config, bool), A), ConfigError> {
     let flags = Flags::<A>::try_parse_from(args)?.layers;
     let stop_other = flags.released.stop_tasks.is_some();
     let early = flags.or(Layers::of_variables(environment.variable)?);
@@ -177,7 +183,8 @@ fn read<A: Addition>(args: &[String], environment: &Environment<'_>) -> Result<(
         None => Layers::of_file(&default_config(environment), false)?,
     };
     let Layers { released, added } = early.or(file);
-    Ok((Config { stop_other, ..released.resolve(environment)? }, added))
+    let has_task_range = released.task_range.is_some();
+    Ok(((Config { stop_other, ..released.resolve(environment)? }, has_task_range), added))
 }
 
 #[cfg(test)]
@@ -204,7 +211,7 @@ mod tests {
         let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         let variable = |name: &str| variable.filter(|_| name == "RIALTO_RELAY_COUNT").map(str::to_owned);
         let environment = Environment { variable: &variable, is_root: true, host_name: "host".into() };
-        let (config, added) = read::<Example>(&args, &environment).map_err(|error| error.to_string())?;
+        let ((config, _), added) = read::<Example>(&args, &environment).map_err(|error| error.to_string())?;
         Ok((config.name, added.relay_count))
     }
 

@@ -69,7 +69,7 @@ use lifecycle::listeners::Listeners;
 use lifecycle::progress::Progress;
 pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
-use lifecycle::{bootstrap, discovery, executor, integrity, join, shutdown, unmount};
+use lifecycle::{bootstrap, discovery, executor, integrity, join, shutdown, task_range, unmount};
 use services::addresses::Addresses;
 use services::copies::CopyService;
 use services::floating::{Floating, Parting};
@@ -145,7 +145,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     let progress = Progress::watch("verifying or repairing the data directory");
     let volume_listen = settings.volume_listen();
     let proxy = settings.proxy(data_dir.path(), crate::machine::is_root());
-    let config = settings.config.with_detected_gpus();
+    let mut config = settings.config.with_detected_gpus();
     config.cdi_gpus.warnings().iter().for_each(|sentence| warnings::warn(&warnings, sentence.clone()));
     integrity::check_identity(&data_dir, &warnings)?;
     let mode = bootstrap::start_mode(&config, &data_dir)?;
@@ -162,6 +162,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
             return Ok(());
         }
     };
+    task_range::settle(&mut config, settings.has_task_range, data_dir.path(), &mode, &warnings).await?;
     let (identity, cluster) = match &mode {
         StartMode::Member { identity, membership, .. } | StartMode::Founder { identity, membership } => {
             (identity.clone(), Some(membership.cluster))
@@ -384,7 +385,7 @@ impl Peer {
         if let Some(network) = network.clone() {
             services::overflow::start(&cx, network, config.overflow_range).await;
         }
-        let _ = services::place::start(&cx, &config, place, &mesh).await;
+        let _ = services::place::start(&cx, &config, place, &mesh, network.as_ref()).await;
         handle.tell(Request::Describe(describe.now())).await;
         host_monitor::report_free_space(&cx);
         discovery::start(&cx, &config, &mesh);
@@ -450,7 +451,12 @@ impl Peer {
             turns,
             events: Arc::new(events),
             secrets: secrets.clone(),
-            inviter: Arc::new(Inviter { cluster: membership.cluster, me, describe: describe.clone() }),
+            inviter: Arc::new(Inviter {
+                cluster: membership.cluster,
+                me,
+                describe: describe.clone(),
+                task_range: task_range::for_tokens(&config, data_dir.path()),
+            }),
             peers,
             here: LocalInfo { data: data_dir.path().into(), listen, dns_wanted: config.dns, dns: listeners.dns() },
             warnings: cx.warnings.clone(),

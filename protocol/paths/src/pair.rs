@@ -2,7 +2,7 @@
 //!
 //! Only an answered probe proves a route. Received traffic does not, because a route can work in one direction alone.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::width::Width;
 use crate::{Hop, Id, Link, MS, Micros, SECOND, Status};
@@ -19,6 +19,8 @@ const FIRST_ROUND_TRIP: Micros = 200 * MS;
 const MAX_ROUND_TRIP: Micros = 5 * SECOND;
 /// A peer without any route counts as silent after this time.
 const FIRST_LIMIT: Micros = 3 * SECOND;
+/// A private network wins over a public one that is faster by less than this. Providers charge for public traffic.
+const PRIVATE_BONUS: Micros = 10 * MS;
 /// What a route has shown is outdated after two keepalives.
 pub(crate) const OUTDATED: Micros = 35 * SECOND;
 
@@ -35,6 +37,15 @@ impl Via {
             Via::Direct(Link::Udp(_)) => 0,
             Via::Direct(Link::Tcp(_)) => 1,
             Via::Relay(_) => 2,
+        }
+    }
+
+    /// What is added to the round trip in a comparison of routes.
+    fn toll(self) -> Micros {
+        match self.endpoint().map(|endpoint| endpoint.ip()) {
+            Some(IpAddr::V4(ip)) if ip.is_private() => 0,
+            Some(IpAddr::V6(ip)) if ip.is_unique_local() => 0,
+            _ => PRIVATE_BONUS,
         }
     }
 
@@ -269,8 +280,8 @@ impl Pair {
     /// Takes a route that has just answered, if it is clearly better.
     pub fn prefer(&mut self, route: Route) {
         let better = self.current().is_none_or(|current| {
-            let cost = if current.confirmed.is_some() { current.round_trip } else { Micros::MAX };
-            (route.via.rank(), route.round_trip * 4 / 3 + MS) < (current.via.rank(), cost)
+            let cost = if current.confirmed.is_some() { current.round_trip + current.via.toll() } else { Micros::MAX };
+            (route.via.rank(), route.round_trip * 4 / 3 + MS + route.via.toll()) < (current.via.rank(), cost)
         });
         if better && route.asked.is_none() {
             (self.current, self.doubted) = (Some(route.via), None);

@@ -14,7 +14,7 @@ use crate::ledger::index::awaited::AwaitedVolume;
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::State;
 use crate::model::backup_record::{self, BackupRecord};
-use crate::model::{Guard, Mode, OnLost, Outcome, ServiceSpec};
+use crate::model::{Guard, Mode, OnLost, Outcome, Range, ServiceSpec};
 use crate::steward::{array, cron, slot};
 use crate::view::View;
 
@@ -36,7 +36,11 @@ impl View<'_> {
         let schedule = self.brain.index().cluster_backups.setting().and_then(|setting| setting.policy.clone());
         let route_settings = self.route_settings().clone();
         let pools = self.brain.index().pools.iter().filter(|pool| !pool.is_being_removed());
+        let (index, me) = (self.brain.index(), self.brain.me());
+        let own = index.machines.get(&me).and_then(|own| own.network);
+        let network = own.or_else(|| index.others(me).find_map(|(_, machine)| machine.network));
         LedgerBackup {
+            task_range: network.map(|network| network.range).filter(|range| *range != Range::DEFAULT),
             apps,
             volumes,
             floating: self.floating_addresses(),

@@ -282,6 +282,7 @@ mod tests {
             pools: vec![pool],
             settings: [("source/default/shop".to_string(), Default::default())].into(),
             protocol: 0,
+            task_range: None,
             repositories: vec![BackupRecord { name: "data".into(), ..BackupRecord::default() }],
             namespaces: vec![NamespaceRecord { namespace: Namespace::new("team"), version: 1, removed: false }],
             acme: Some(AcmePolicy::new("https://ca.example/directory".into(), "ada@example.com".into(), None)),

@@ -20,12 +20,12 @@ use crate::base::ids::AppId;
 use crate::ledger::index::awaited::AwaitedVolume;
 use crate::ledger::index::namespaces::NamespaceRecord;
 use crate::ledger::record::RECORD_BYTES;
-use crate::model::Outcome;
 use crate::model::backup_record::BackupRecord;
 use crate::model::certificate::AcmePolicy;
 use crate::model::cluster_backup::ClusterBackupPolicy;
 use crate::model::rollout::Progress;
 use crate::model::route::RouteSettings;
+use crate::model::{Outcome, Range};
 use crate::wire::PROTOCOL;
 pub use founding::{Founding, RestoreError};
 
@@ -61,6 +61,9 @@ pub struct LedgerBackup {
     acme: Option<AcmePolicy>,
     #[serde(default, skip_serializing_if = "crate::base::codec::is_default")]
     route_settings: RouteSettings,
+    /// The range of the services' addresses, unless it is the default one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    task_range: Option<Range>,
 }
 
 impl LedgerBackup {
@@ -76,6 +79,11 @@ impl LedgerBackup {
     /// Fails if the cluster used a feature of a newer protocol.
     pub fn check_supported(&self) -> Result<(), RestoreError> {
         if self.protocol > PROTOCOL { Err(RestoreError::Protocol(self.protocol)) } else { Ok(()) }
+    }
+
+    /// The range in which the services have their addresses. An earlier version did not record it.
+    pub fn task_range(&self) -> Range {
+        self.task_range.unwrap_or_default()
     }
 
     /// The number of named volumes.

@@ -108,8 +108,9 @@ impl View<'_> {
     /// The SRV records of tasks on the host network point to their machine's name. Its gateway is closed without them.
     fn named_address(&self, peer: &PeerId) -> Option<String> {
         let gateway = self.brain.index().encrypted_gateway(&self.brain.me(), peer);
-        let gateway = gateway.filter(|_| self.runs_on_host_network(peer));
-        gateway.map(|gateway| gateway.to_string()).or_else(|| self.brain.state().address_of(peer))
+        let (advertised, for_tasks) = (self.brain.state().address_of(peer), gateway.map(|gateway| gateway.to_string()));
+        let for_tasks = for_tasks.or_else(|| self.plain_host(peer));
+        if for_tasks != advertised && self.runs_on_host_network(peer) { for_tasks } else { advertised }
     }
 
     /// The DNS name of an address, without the zone: `1.web.shop` or `web-1.shop` for a task, `web.shop` for a service,

@@ -46,7 +46,7 @@ impl View<'_> {
     pub(super) fn host_address(&self, peer: &PeerId) -> Option<String> {
         match self.brain.index().sealed_host(&self.brain.me(), peer) {
             Some(gateway) => gateway.map(|gateway| gateway.to_string()),
-            None => self.brain.state().address_of(peer),
+            None => self.plain_host(peer),
         }
     }
 

@@ -18,14 +18,24 @@ impl View<'_> {
         self.brain.index().are_far(&self.brain.me(), peer)
     }
 
-    /// Orders peers by distance: those of this site, and then the others by their round trip. Ties keep their order.
+    /// Whether a machine gets this one's traffic only if no nearer one can take it. It follows measured round trips.
+    pub(super) fn is_distant(&self, peer: &PeerId) -> bool {
+        self.brain.cluster.is_distant(self.brain.index(), &self.brain.me(), peer)
+    }
+
+    /// Whether any machine can be distant.
+    pub(super) fn spans_distances(&self) -> bool {
+        self.brain.cluster.spans_distances(self.brain.index())
+    }
+
+    /// Orders peers by distance: the near ones, and then the others by their round trip. Ties keep their order.
     pub fn near_first(&self, mut peers: Vec<PeerId>) -> Vec<PeerId> {
-        peers.order_by_cached_key(|peer| self.is_far(peer).then(|| self.round_trip_ms(peer)));
+        peers.order_by_cached_key(|peer| self.is_distant(peer).then(|| self.round_trip_ms(peer)));
         peers
     }
 
-    /// Whether this machine sends a service's traffic only to its own site, because one of `tasks` is healthy there.
-    pub(super) fn stays_in_site<'e>(
+    /// Whether this machine sends a service's traffic only to near machines, because one of `tasks` is healthy there.
+    pub(super) fn stays_near<'e>(
         &self,
         service: &ServiceSpec,
         mut tasks: impl Iterator<Item = &'e ClaimEntry>,
@@ -33,18 +43,18 @@ impl View<'_> {
         let is_healthy = |entry: &ClaimEntry| {
             entry.claim.health.serves() && self.brain.members().state(&entry.owner) == State::Alive
         };
-        self.brain.index().has_several_sites()
+        self.spans_distances()
             && service.options().routing == Routing::Near
-            && tasks.any(|entry| !self.is_far(&entry.owner) && is_healthy(entry))
+            && tasks.any(|entry| !self.is_distant(&entry.owner) && is_healthy(entry))
     }
 
     /// Splits the tasks that may receive requests into those that get this machine's, and those that are too far.
     pub(super) fn near_and_far(&self, app: &AppId, name: &str) -> (Vec<&ClaimEntry>, Vec<&ClaimEntry>) {
         let all = self.answering(app, name);
-        let document = self.brain.index().has_several_sites().then(|| self.brain.documents().get(app)).flatten();
+        let document = self.spans_distances().then(|| self.brain.documents().get(app)).flatten();
         match document.and_then(|document| document.known_service(name)) {
-            Some(service) if self.stays_in_site(service, all.iter().copied()) => {
-                all.into_iter().partition(|entry| !self.is_far(&entry.owner))
+            Some(service) if self.stays_near(service, all.iter().copied()) => {
+                all.into_iter().partition(|entry| !self.is_distant(&entry.owner))
             }
             _ => (all, Vec::new()),
         }
@@ -53,10 +63,11 @@ impl View<'_> {
     /// Says which of a service's tasks run outside the site that its app prefers. `None` if none does.
     pub(super) fn explain_site(&self, app: &AppId, name: &str, service: &ServiceSpec) -> Option<String> {
         let weights = self.brain.steward.site_weights(&self.brain.env, app);
-        let (home, _) = weights.iter().max_by_key(|(_, weight)| **weight).filter(|_| service.mode != Mode::Global)?;
+        let (home, most) =
+            weights.iter().max_by_key(|(_, weight)| **weight).filter(|_| service.mode != Mode::Global)?;
         let entries = self.brain.index().slots(app, name)?.values().flat_map(|entries| self.current(entries));
         let sites = entries.map(|entry| self.brain.index().site_of(&entry.owner));
-        let away: Vec<&str> = sites.filter(|site| *site != home.as_str()).collect();
+        let away: Vec<&str> = sites.filter(|site| weights.get(*site) != Some(most)).collect();
         let others = listed(BTreeSet::from_iter(&away).into_iter().map(|site| site.to_string()));
         (!away.is_empty()).then(|| {
             format!(

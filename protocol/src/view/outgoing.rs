@@ -24,7 +24,7 @@ impl View<'_> {
     /// The healthy tasks that get no new connections only because they are far. No address or port leads to the entry.
     /// It keeps their flows from counting as stale.
     pub(super) fn far_net(&self, app: &AppId, service: &str) -> Option<ServiceNet> {
-        let far = self.brain.index().has_several_sites().then(|| self.near_and_far(app, service).1)?;
+        let far = self.spans_distances().then(|| self.near_and_far(app, service).1)?;
         let (name, tasks, ingress, other_ingress) = (format!("far.{service}"), addresses(&far), Vec::new(), Vec::new());
         (!tasks.is_empty()).then_some(ServiceNet { name, address: None, tasks, ingress, other_ingress })
     }

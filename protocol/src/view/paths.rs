@@ -27,6 +27,8 @@ pub struct PathEnd {
     /// Whether a machine on another segment has dialled it.
     pub is_reachable: bool,
     pub is_relay: bool,
+    /// Whether both machines permit plain traffic on any network of their site.
+    pub is_trusted: bool,
 }
 
 impl View<'_> {
@@ -46,6 +48,7 @@ impl View<'_> {
                 is_encrypted: *peer != me && self.pair_mode(&me, peer) == PairMode::Encrypted,
                 is_reachable: place.is_some_and(|place| place.reach != Reach::Local),
                 is_relay: place.is_some_and(Place::is_relay),
+                is_trusted: self.place(&me).zip(place).is_some_and(|(own, theirs)| own.both_trust(theirs)),
             };
             (*peer, end)
         });

@@ -2,14 +2,14 @@
 //!
 //! Every change to these results is reported as a change of the machines.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::View;
 use crate::base::ids::PeerId;
 use crate::membership::State;
 use crate::model::Subnet;
 pub use crate::model::desired_network::Pair;
-use crate::model::place::{ENCRYPT_ALWAYS, PairMode, Place};
+use crate::model::place::{ENCRYPT_ALWAYS, PairMode, Place, is_inner};
 use crate::wire::PROTOCOL_POOL;
 
 impl<'a> View<'a> {
@@ -28,17 +28,17 @@ impl<'a> View<'a> {
         let (index, me) = (self.brain.index(), self.brain.me());
         let pairs = index.others(me).map(|(peer, machine)| {
             let place = index.place(peer);
-            let shared = index.place(&me).zip(place).into_iter().flat_map(|(own, theirs)| own.shared(theirs));
+            let (mode, neighbour_at) = self.own_way(peer);
             let elsewhere = index.place(&me).zip(place).into_iter().flat_map(|(own, theirs)| own.elsewhere(theirs));
             build!(Pair {
                 peer: *peer,
                 name: machine.name.clone(),
-                mode: index.pair_mode(&me, peer),
+                mode,
                 is_older: machine.protocol < PROTOCOL_POOL,
                 is_down: self.brain.members().state(peer) > State::Suspect,
                 subnet: self.owned_subnet(peer),
                 addresses: self.machine_addresses(peer),
-                neighbour_at: shared.map(|segment| segment.address.ip()).collect(),
+                neighbour_at,
                 elsewhere_at: elsewhere.map(|segment| segment.address.ip()).collect(),
                 tunnel: place.and_then(|place| place.tunnel.clone()),
                 reach: place.map(|place| place.reach).unwrap_or_default(),
@@ -48,16 +48,46 @@ impl<'a> View<'a> {
         pairs.collect()
     }
 
+    /// The mode in which this machine sends to a member, and the member's addresses for plain packets. The mode is
+    /// stricter than that of the pair while an address needs a proof.
+    fn own_way(&self, peer: &PeerId) -> (PairMode, Vec<IpAddr>) {
+        let (index, me) = (self.brain.index(), self.brain.me());
+        let (mode, plain) = (index.pair_mode(&me, peer), index.plain_addresses(&me, peer));
+        if plain.is_empty() {
+            let shared =
+                index.place(&me).zip(index.place(peer)).into_iter().flat_map(|(own, theirs)| own.shared(theirs));
+            return (mode, shared.map(|segment| segment.address.ip()).collect());
+        }
+        let addresses = plain.iter().map(SocketAddr::ip).collect();
+        let has_network = |peer: &PeerId| index.machines.get(peer).is_some_and(|machine| machine.network.is_some());
+        if !index.is_plain_by_name(&me, peer) || !has_network(peer) || !has_network(&me) {
+            return (mode, addresses);
+        }
+        match (self.brain.cluster.proved_address(peer), mode) {
+            (Some(proved), _) => (mode, vec![proved]),
+            (None, PairMode::Plain) => (PairMode::Undecided, addresses),
+            (None, PairMode::Switching) => (PairMode::Encrypted, addresses),
+            (None, _) => (mode, addresses),
+        }
+    }
+
+    /// The address at which plain packets reach a member's own network, without a port. A private one comes before the
+    /// first advertised one.
+    pub(super) fn plain_host(&self, peer: &PeerId) -> Option<String> {
+        let (index, me) = (self.brain.index(), self.brain.me());
+        let mut addresses = if *peer == me { Vec::new() } else { index.plain_addresses(&me, peer) };
+        // Tasks have no IPv6, and every task has its own loopback address.
+        addresses.retain(|address| address.is_ipv4() && !address.ip().is_loopback());
+        let proved = self.brain.cluster.proved_address(peer);
+        let advertised = index.all_addresses(peer).first().map(SocketAddr::ip);
+        let rank = |ip: &IpAddr| (Some(*ip) != proved, Some(*ip) != advertised || !is_inner(*ip));
+        let best = addresses.iter().map(SocketAddr::ip).min_by_key(rank);
+        best.map(|ip| ip.to_string()).or_else(|| self.brain.state().address_of(peer))
+    }
+
     /// A machine's advertised addresses, and then its other local ones.
     pub fn machine_addresses(&self, peer: &PeerId) -> Vec<SocketAddr> {
-        let advertised = self.brain.index().machines.get(peer).into_iter().flat_map(|machine| &machine.addresses);
-        let mut addresses: Vec<SocketAddr> = advertised.filter_map(|address| address.parse().ok()).collect();
-        for segment in self.place(peer).into_iter().flat_map(|place| &place.segments) {
-            if !addresses.contains(&segment.address) && !segment.address.ip().is_loopback() {
-                addresses.push(segment.address);
-            }
-        }
-        addresses
+        self.brain.index().all_addresses(peer)
     }
 
     /// Whether this machine must start the tunnel. A running one should also stay while a pair is undecided.

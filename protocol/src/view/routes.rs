@@ -255,8 +255,8 @@ impl<'a> View<'a> {
         let is_canary = |entry: &&ClaimEntry| share.is_some_and(|(revision, _)| entry.claim.revision == revision);
         let (mut canaries, mut others): (Vec<_>, Vec<_>) = tasks.iter().map(|(entry, _)| *entry).partition(is_canary);
         for group in [&mut canaries, &mut others] {
-            if self.stays_in_site(service, group.iter().copied()) {
-                group.retain(|entry| !self.is_far(&entry.owner));
+            if self.stays_near(service, group.iter().copied()) {
+                group.retain(|entry| !self.is_distant(&entry.owner));
             }
         }
         let (of_canary, of_other) = match share.map(|(_, percent)| u32::from(percent.min(100))) {

@@ -184,7 +184,10 @@ fn a_machine_that_joins_while_its_neighbour_is_off_enters_that_site_later() {
 fn a_label_alone_permits_no_plain_traffic_and_a_named_site_does() {
     let mut world = world(1, &[CLOUD, 1, 2, 2]);
     world.machines[0].labels.insert("site".into(), "campus".into());
-    (1..3).for_each(|at| attachment(&mut world, at).settings.site = Some("campus".into()));
+    for at in 1..3 {
+        let settings = &mut attachment(&mut world, at).settings;
+        (settings.site, settings.trusts_site) = (Some("campus".into()), true);
+    }
     world.gather();
     run(&mut world, 20_000);
     assert!((0..4).all(|at| label(&world, at).as_deref() == Some("campus")));
@@ -200,6 +203,63 @@ fn a_label_alone_permits_no_plain_traffic_and_a_named_site_does() {
     assert_eq!(modes(&world), [PairMode::Encrypted; 4]);
     set(&mut world, None);
     assert_eq!(mode(&world, 1, 2), PairMode::Plain);
+}
+
+/// The mode in which one machine sends to another.
+fn own_mode(world: &World, from: usize, to: usize) -> Option<PairMode> {
+    let pairs = look(world, from)?.pairs();
+    pairs.iter().find(|pair| pair.peer == world.machines[to].id).map(|pair| pair.mode)
+}
+
+#[test]
+fn a_named_site_sends_nothing_plain_to_a_private_address_that_does_not_answer() {
+    for seed in 1..=3 {
+        let mut world = world(seed, &[CLOUD, 1, 2]);
+        (0..3).for_each(|at| attachment(&mut world, at).settings.site = Some("campus".into()));
+        join_at_once(&mut world);
+        let pairs = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
+        for _ in 0..2_000 {
+            run(&mut world, 10);
+            for (from, to) in pairs {
+                let mode = own_mode(&world, from, to);
+                assert!(matches!(mode, None | Some(PairMode::Undecided | PairMode::Encrypted)), "{from} {to} {mode:?}");
+            }
+        }
+        assert_eq!(pairs.map(|(from, to)| own_mode(&world, from, to)), [Some(PairMode::Encrypted); 6]);
+        assert!(view(&world, 0).protocol_refusal(4).is_some(), "an older peer would undo it");
+    }
+}
+
+#[test]
+fn a_silent_plain_path_moves_to_the_tunnel_only_if_the_member_answers_meanwhile() {
+    let mut world = world(1, &[1, 1, 1]);
+    world.gather();
+    run(&mut world, 10_000);
+    let tell = |world: &mut World, fact| world.tell(0, Input::Place(Box::new(fact)));
+    let silent = |world: &mut World, others: &[usize]| {
+        let others = others.iter().map(|at| world.machines[*at].id).collect();
+        tell(world, PlaceFact::Silent(others));
+    };
+    silent(&mut world, &[1]);
+    run_without_tunnel(&mut world, 8_000);
+    world.crash(2, true);
+    silent(&mut world, &[2]);
+    run_without_tunnel(&mut world, 30_000);
+
+    silent(&mut world, &[1]);
+    run(&mut world, 15_000);
+    silent(&mut world, &[]);
+    let tunnel = |key| PlaceFact::Tunnel(Some(TunnelRecord::new([key; 32], Vec::new(), Vec::new())));
+    tell(&mut world, tunnel(1));
+    restart(&mut world, 0);
+    run(&mut world, 10_000);
+    tell(&mut world, tunnel(1));
+    run(&mut world, 2_000);
+    let modes = |world: &World| [(0, 1), (1, 0), (0, 2)].map(|(one, other)| mode(world, one, other));
+    assert_eq!(modes(&world), [PairMode::Switching, PairMode::Switching, PairMode::Plain]);
+    tell(&mut world, tunnel(2));
+    run(&mut world, 2_000);
+    assert_eq!(modes(&world), [PairMode::Plain; 3]);
 }
 
 #[test]

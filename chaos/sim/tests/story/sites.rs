@@ -10,11 +10,12 @@ use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::images::IMPORT_MARK;
 use rialto_protocol::model::options::Routing;
 use rialto_protocol::model::resources::DISK_BYTES;
-use rialto_protocol::model::{AppSpec, Executor, Health, Resources, ServiceSpec, Singleton};
+use rialto_protocol::model::{AppSpec, Executor, Health, Mode, Resources, ServiceSpec, Singleton};
 use rialto_protocol::view::explain::Subject;
 use rialto_sim::World;
 use rialto_sim::foresee::{ForeseeError, NewMachines, WhatIf, foresee};
 use rialto_sim::network::Distance;
+use rialto_sim::places::Attachment;
 use rialto_sim::routes::routed;
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -165,6 +166,57 @@ fn traffic_stays_in_the_site_while_it_has_a_healthy_task() {
     assert_eq!(targets(&cluster, 2), [2]);
     deploy(&mut cluster, "shop", vec![("web", checked(web(3, Routing::Any)))]);
     assert_eq!(targets(&cluster, 2), [0, 1, 2]);
+}
+
+/// Machines that share no segment. Those with different letters are far apart, and a capital letter is a `--site`.
+fn rented(seed: u64, places: &str) -> TestCluster {
+    let (mut world, letters) = (World::new(seed, places.len()), places.as_bytes());
+    for (at, letter) in letters.iter().enumerate() {
+        let mut attachment = Attachment::new(at as u8, Ipv4Addr::new(203, 0, at as u8, 2));
+        attachment.settings.site = letter.is_ascii_uppercase().then(|| "named".into());
+        (world.machines[at].attachment, world.machines[at].capacity) =
+            (Some(attachment), Resources::of(4_000, 8 * GIB));
+        for other in (0..at).filter(|other| !letters[*other].eq_ignore_ascii_case(letter)) {
+            world.network.set_distance(at, other, Distance::new(60, 0.0));
+        }
+    }
+    with_containers(&mut world);
+    world.gather();
+    let mut cluster = TestCluster::of(world);
+    cluster.run(15_000);
+    cluster
+}
+
+#[test]
+fn machines_share_load_by_their_round_trip_unless_their_site_is_named() {
+    // Heartbeats measure only some of these machines.
+    let mut cluster = rented(6, "aaaaaaaaaaaaaaaaaaaaAb");
+    deploy(&mut cluster, "shop", vec![("web", ServiceSpec { mode: Mode::Global, ..web(22, Routing::Near) })]);
+    assert_eq!(cluster.by_machine("shop"), [1; 22]);
+    (0..20).for_each(|at| assert_eq!(targets(&cluster, at), Vec::from_iter(0..20), "m{at}"));
+    assert_eq!([20, 21].map(|at| targets(&cluster, at)), [[20], [21]]);
+
+    // The line of a machine becomes slow.
+    let mut cluster = rented(6, "aaa");
+    deploy(&mut cluster, "shop", vec![("web", web(3, Routing::Near))]);
+    assert_eq!(targets(&cluster, 0), [0, 1, 2]);
+    (1..3).for_each(|other| cluster.world.network.set_distance(0, other, FAR));
+    cluster.run(30_000);
+    assert_eq!([0, 1].map(|at| targets(&cluster, at)), [vec![0], vec![1, 2]]);
+
+    let mut cluster = rented(7, "AAB");
+    deploy(&mut cluster, "shop", vec![("web", web(3, Routing::Near))]);
+    assert_eq!([0, 2].map(|at| targets(&cluster, at)), [vec![0, 1], vec![2]]);
+}
+
+#[test]
+fn the_services_of_an_app_spread_over_near_machines() {
+    let mut cluster = rented(8, "aaab");
+    let first = ServiceSpec { constraints: vec!["node.hostname == m1".parse().unwrap()], ..service(1, 1_000) };
+    deploy(&mut cluster, "shop", vec![("db", first.clone())]);
+    deploy(&mut cluster, "shop", vec![("api", service(1, 1_000)), ("db", first), ("web", service(1, 1_000))]);
+    let tasks = cluster.by_machine("shop");
+    assert!(tasks[3] == 0 && tasks[1] < 3, "{tasks:?}");
 }
 
 fn checked(mut service: ServiceSpec) -> ServiceSpec {

@@ -1,22 +1,20 @@
 //! Finds the networks and routes that other programs have configured.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
 
 use futures::TryStreamExt;
-use rialto_data::model::network::Block;
+use rialto_data::model::network::{Block, HostNetworks};
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteProtocol};
 
 use super::{MADE_HERE, Netlink, to_io_error};
 
 impl Netlink {
-    /// Returns the destination of a route in any table that lies within `block`, or the network of an interface that
-    /// overlaps it. A wider route, such as the default route, does not count. `is_own` selects interfaces to skip.
-    pub async fn foreign_route(&self, block: Block, is_own: impl Fn(&str) -> bool) -> io::Result<Option<Block>> {
-        // The widest match on each interface.
-        let mut found: BTreeMap<Option<u32>, Block> = BTreeMap::new();
+    /// Returns the destinations of the routes in all tables. `is_own` selects interfaces to skip.
+    pub async fn foreign_networks(&self, is_own: impl Fn(&str) -> bool) -> io::Result<HostNetworks> {
+        let mut found = Vec::new();
         let turn = self.dumping.lock().await;
         let mut routes = self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
         while let Some(message) = routes.try_next().await.map_err(to_io_error)? {
@@ -29,24 +27,19 @@ impl Netlink {
                     _ => {}
                 }
             }
-            let protocol = message.header.protocol;
-            let is_specific = to.prefix >= block.prefix || protocol == RouteProtocol::Kernel && to.prefix > 0;
-            let is_widest = found.get(&link).is_none_or(|other| to.prefix < other.prefix);
-            if protocol != MADE_HERE && is_specific && is_widest && to.overlaps(block) {
-                found.insert(link, to);
+            if message.header.protocol != MADE_HERE {
+                found.push((to, link, message.header.protocol == RouteProtocol::Kernel));
             }
         }
         drop(turn);
-        if !found.is_empty() {
-            for link in self
-                .links_among(found.keys().flatten().copied().collect())
-                .await?
-                .iter()
-                .filter(|link| is_own(&link.name))
-            {
-                found.remove(&Some(link.index));
-            }
+        let links = self.links_among(found.iter().filter_map(|(_, link, _)| *link).collect()).await?;
+        let own: BTreeSet<u32> = links.iter().filter(|link| is_own(&link.name)).map(|link| link.index).collect();
+        let mut networks = HostNetworks::default();
+        for (to, _, is_attached) in
+            found.into_iter().filter(|(_, link, _)| !link.is_some_and(|link| own.contains(&link)))
+        {
+            if is_attached { networks.attached.push(to) } else { networks.routed.push(to) }
         }
-        Ok(found.into_values().next())
+        Ok(networks)
     }
 }

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use rialto_node_api as api;
 use rialto_node_base::identity::random;
-use rialto_node_base::invitation::{Invitation, Secret};
+use rialto_node_base::invitation::{Invitation, Secret, with_task_range};
 use rialto_protocol::base::ids::{ClusterId, InvitationId, PeerId};
+use rialto_protocol::model::Range;
 
 use crate::peer::services::host_monitor::Describe;
 
@@ -14,6 +15,7 @@ pub struct Inviter {
     pub cluster: ClusterId,
     pub me: PeerId,
     pub describe: Arc<Describe>,
+    pub task_range: Range,
 }
 
 impl api::Inviter for Inviter {
@@ -24,6 +26,6 @@ impl api::Inviter for Inviter {
         let secret_hash = secret.hash();
         let addresses = self.describe.now().addresses;
         let invitation = Invitation { cluster: self.cluster, inviter: self.me, invitation: id, secret, addresses };
-        api::Invitation { id, secret_hash, token: invitation.encode() }
+        api::Invitation { id, secret_hash, token: with_task_range(invitation.encode(), self.task_range) }
     }
 }

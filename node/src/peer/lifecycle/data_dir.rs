@@ -16,7 +16,7 @@ const RETIRED_FILE: &str = "retired";
 /// Exists while a cluster's files are being archived. Contains the archive's name.
 const ARCHIVING_FILE: &str = "giving-up";
 /// The files that belong to one cluster membership. They are archived together.
-const MEMBERSHIP_FILES: [&str; 9] = [
+const MEMBERSHIP_FILES: [&str; 10] = [
     FORMAT_FILE,
     "identity.key",
     "cluster.cbor",
@@ -26,6 +26,7 @@ const MEMBERSHIP_FILES: [&str; 9] = [
     "peers.json",
     "peers.cbor",
     "audit",
+    super::task_range::FILE,
 ];
 
 /// The reason why a data directory cannot be used.

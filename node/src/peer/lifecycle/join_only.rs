@@ -6,11 +6,12 @@ use rialto_node_base::invitation::Invitation;
 use rialto_node_mesh as mesh;
 use rialto_node_mesh::Mesh;
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::Range;
 
 use super::bootstrap::{self, StartMode};
 use super::data_dir::DataDir;
-use super::integrity;
 use super::join::Joining;
+use super::{integrity, task_range};
 use crate::config::Config;
 use crate::peer::PeerError;
 use crate::peer::services::place;
@@ -30,9 +31,12 @@ pub async fn join_only(config: Config, data_dir: DataDir, token: String) -> Resu
         let reason = format!("its settings have a token of cluster {other}; remove `join` or RIALTO_JOIN from them");
         return Err(PeerError::NotAdmitted(reason));
     }
-    let config = Config { join: Some(token), ..config };
+    let mut config = Config { join: Some(token), ..config };
     integrity::check_identity(&data_dir, &Warnings::default())?;
-    let (identity, invitation) = match bootstrap::start_mode(&config, &data_dir)? {
+    let mode = bootstrap::start_mode(&config, &data_dir)?;
+    let has_chosen = config.task_range != Some(Range::DEFAULT);
+    task_range::settle(&mut config, has_chosen, data_dir.path(), &mode, &Warnings::default()).await?;
+    let (identity, invitation) = match mode {
         StartMode::Joiner { identity, invitation } => (identity, invitation),
         StartMode::Member { identity, .. } | StartMode::Founder { identity, .. } => return Ok(identity.peer()),
     };

@@ -3,7 +3,8 @@
 //! 1. `data_dir` locks the data directory. `restore` fills it from a backup if that is requested.
 //!    `integrity` verifies and repairs its files.
 //! 2. `bootstrap` decides whether to resume, create or join a cluster, and `join` requests admission.
-//!    `discovery` finds members at the bootstrap addresses. `join_only` ends after this step.
+//!    `discovery` finds members at the bootstrap addresses. `task_range` settles the range of task addresses.
+//!    `join_only` ends after this step.
 //! 3. `listeners` binds the API, DNS and etcd sockets.
 //! 4. `executor` starts the executor.
 //! 5. `shutdown` announces a restart or stops the tasks, and `unmount` then ends the copies of block volumes.
@@ -23,4 +24,5 @@ pub mod progress;
 pub mod restore;
 mod service_manager;
 pub mod shutdown;
+pub mod task_range;
 pub mod unmount;

@@ -1,14 +1,18 @@
-//! Tells the brain where this machine is in the network: its settings, its segments, and which members have dialled it.
+//! Tells the brain where this machine is in the network: its settings, its segments, which members have dialled it,
+//! and which plain paths are silent.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use rialto_node_mesh as mesh;
 use rialto_node_mesh::Mesh;
+use rialto_node_network::Network;
 use rialto_node_runner::{Failure, Name, succeeded};
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::place::{PlaceFact, PlaceSettings, Proof, Segment, is_private};
+use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, sleep};
 
 use crate::config::Config;
@@ -22,10 +26,17 @@ const CALLERS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns once the brain has the first report, and then follows the changes. Call it before the machine is described:
 /// the brain recognises an upgraded machine by a description from an earlier run.
-pub async fn start(cx: &Context, config: &Config, settings: PlaceSettings, mesh: &Mesh) -> Result<(), Failure> {
+pub async fn start(
+    cx: &Context,
+    config: &Config,
+    settings: PlaceSettings,
+    mesh: &Mesh,
+    network: Option<&Network>,
+) -> Result<(), Failure> {
     let listen = SocketAddr::new(config.listen.ip(), mesh.listening().first().unwrap_or(&config.listen).port());
     let advertised: Vec<IpAddr> = config.advertise.iter().map(|advertised| advertised.ip).collect();
-    let mut place = Place { mesh: mesh.clone(), settings, listen, advertised, reported: None };
+    let silent = network.map_or_else(|| watch::channel(BTreeSet::new()).1, Network::silent_paths);
+    let mut place = Place { mesh: mesh.clone(), settings, listen, advertised, reported: None, routed: None, silent };
     place.report_segments(cx).await?;
     cx.flush().await?;
     cx.supervise(Name::Place, place, |cx, place| Box::pin(place.follow(cx)));
@@ -38,6 +49,9 @@ struct Place {
     listen: SocketAddr,
     advertised: Vec<IpAddr>,
     reported: Option<Vec<Segment>>,
+    /// The reported addresses on routed private networks.
+    routed: Option<Vec<SocketAddr>>,
+    silent: watch::Receiver<BTreeSet<PeerId>>,
 }
 
 impl Place {
@@ -49,16 +63,20 @@ impl Place {
         let mut flaps = super::flaps::Flaps::new();
         loop {
             tokio::select! {
-                           _ = checks.tick() => {
-            flaps.settle().await;
-            self.report_segments(cx).await?;
+                _ = checks.tick() => {
+                    flaps.settle().await;
+                    self.report_segments(cx).await?;
+                }
+                Ok(()) = callers.changed() => {
+                    let called = PlaceFact::Called(callers.borrow_and_update().clone());
+                    cx.send(Input::Place(Box::new(called))).await?;
+                    sleep(CALLERS_INTERVAL).await;
+                }
+                Ok(()) = self.silent.changed() => {
+                    let silent = PlaceFact::Silent(self.silent.borrow_and_update().clone());
+                    cx.send(Input::Place(Box::new(silent))).await?;
+                }
             }
-                           Ok(()) = callers.changed() => {
-                               let called = PlaceFact::Called(callers.borrow_and_update().clone());
-                               cx.send(Input::Place(Box::new(called))).await?;
-                               sleep(CALLERS_INTERVAL).await;
-                           }
-                       }
             succeeded();
         }
     }
@@ -75,6 +93,13 @@ impl Place {
             };
             cx.send(Input::Place(Box::new(fact))).await?;
             *reported = Some(current);
+        }
+        let listened =
+            machine::routed_addresses().into_iter().filter(|ip| listen.ip().is_unspecified() || *ip == listen.ip());
+        let routed: Vec<SocketAddr> = listened.map(|ip| (ip, listen.port()).into()).collect();
+        if self.routed.as_ref() != Some(&routed) {
+            cx.send(Input::Place(Box::new(PlaceFact::Routed(routed.clone())))).await?;
+            self.routed = Some(routed);
         }
         Ok(())
     }

@@ -130,8 +130,8 @@ pub struct Pair {
     pub subnet: Option<Subnet>,
     /// Its advertised addresses, and then its other local ones. They have the port of the mesh and the tunnel.
     pub addresses: Vec<SocketAddr>,
-    /// Its addresses on the segments that it has proved to share with this machine, advertised ones first. A plain pair
-    /// without any is in a named site or has an older peer. Otherwise plain traffic must use one of these.
+    /// Its addresses on the segments that it has proved to share with this machine, or in a named site the address at
+    /// which it has answered. Plain traffic must use one of these. A plain pair has none only beside an older peer.
     pub neighbour_at: Vec<IpAddr>,
     /// Its addresses that belong to other hosts on this machine's segments, as when two homes use one prefix.
     pub elsewhere_at: Vec<IpAddr>,

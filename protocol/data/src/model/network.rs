@@ -3,6 +3,7 @@
 //! The lower half of the range is divided into one subnet per machine, for task addresses. The upper half holds the
 //! virtual addresses of services. Further machines take their subnets from an [`OverflowRange`].
 
+mod host;
 mod overflow;
 
 use std::fmt;
@@ -13,6 +14,8 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+#[doc(hidden)]
+pub use host::HostNetworks;
 pub use overflow::{Block, OverflowRange, OverflowSetting, Ranges};
 
 /// The prefix length of a machine's subnet. It has 1,022 addresses, including the machine's own.

@@ -7,8 +7,9 @@
 //!
 //! - Both machines of a pair derive whether it is encrypted from their two records. A prefix or a label alone never
 //!   permits plain traffic.
+//! - Plain traffic goes to a public address only if both machines ask for that, or while an older peer is a member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,12 @@ pub const SEGMENTS_MAX: usize = 8;
 /// The maximum length of [`Segment::foreign`]. A full list stands for all other ids.
 #[doc(hidden)]
 pub const FOREIGN_MAX: usize = 16;
+/// The maximum length of [`Place::tunnelled`]. A full list stands for all members.
+#[doc(hidden)]
+pub const TUNNELLED_MAX: usize = 16;
+/// The maximum length of [`Place::near`].
+#[doc(hidden)]
+pub const NEAR_MAX: usize = 4;
 /// The maximum number of observed addresses, and of relays.
 const TUNNEL_ENTRIES_MAX: usize = 4;
 
@@ -48,6 +55,15 @@ pub struct Place {
     /// Present while the machine has a tunnel.
     #[serde(skip_serializing_if = "is_default")]
     pub tunnel: Option<TunnelRecord>,
+    /// Where the mesh listens on routed private networks. Such an address has no prefix, and so forms no segment.
+    #[serde(skip_serializing_if = "is_default")]
+    pub routed: Vec<SocketAddr>,
+    /// The members to which the plain path has failed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tunnelled: Vec<PeerId>,
+    /// Some members of other sites to which this machine has measured the round trip of a local network.
+    #[serde(skip_serializing_if = "is_default")]
+    pub near: Vec<PeerId>,
 }
 
 /// The flags `--site`, `--encrypt` and `--relay`.
@@ -58,6 +74,9 @@ pub struct PlaceSettings {
     pub site: Option<String>,
     pub encrypts_always: bool,
     pub never_relays: bool,
+    /// Whether traffic within the site stays plain on any network, and even if its path is silent.
+    #[serde(skip_serializing_if = "is_default")]
+    pub trusts_site: bool,
 }
 
 /// One network segment of a machine.
@@ -113,6 +132,10 @@ pub enum PlaceFact {
     Called(BTreeMap<PeerId, IpAddr>),
     /// The response to `Output::Prove`.
     Proof { id: u64, outcome: Proof },
+    /// The new value of [`Place::routed`].
+    Routed(Vec<SocketAddr>),
+    /// All members whose plain path answers no probes at present.
+    Silent(BTreeSet<PeerId>),
 }
 
 /// Whether a member has completed an authenticated handshake at an address.
@@ -134,7 +157,7 @@ pub enum PairMode {
     Plain,
     /// A record or a proof is missing. An existing route stays, also one into the tunnel, and none is added.
     Undecided,
-    /// Both were upgraded. Their earlier path stays until the tunnel has carried probes both ways.
+    /// Both were upgraded, or their plain path has failed. That path stays until the tunnel has carried probes both ways.
     Switching,
     /// Through the tunnel, or not at all.
     Encrypted,
@@ -146,16 +169,22 @@ impl PairMode {
         matches!(self, Self::Switching | Self::Encrypted)
     }
 
-    /// The mode of two machines, each with its `place` record.
-    pub(crate) fn of((one, here): (&Machine, Option<&Place>), (other, there): (&Machine, Option<&Place>)) -> Self {
+    /// The mode of two machines, each with its `place` record. Unless plain paths are `guarded`, as in protocol 4, a
+    /// named site is plain on any network.
+    pub(crate) fn of(
+        (one, here): (&Machine, Option<&Place>),
+        (other, there): (&Machine, Option<&Place>),
+        guarded: bool,
+    ) -> Self {
         if here.iter().chain(&there).any(|place| place.settings.encrypts_always) {
             return Self::Encrypted;
         }
         let (Some(here), Some(there)) = (here, there) else { return Self::Undecided };
         let is_same_site = one.site() == other.site();
-        let is_named = |place: &Place| place.settings.site.as_deref() == Some(one.site());
-        let is_shared = here.private_overlaps(there).any(|(own, theirs)| own.shares_id(theirs));
-        if is_same_site && (is_shared || is_named(here) && is_named(there)) {
+        let is_shared = here.shares_private_segment(there);
+        let is_private = || here.has_inner_address(one) && there.has_inner_address(other);
+        let is_trusted = || here.both_name(there, one.site()) && (!guarded || here.both_trust(there) || is_private());
+        if is_same_site && (is_shared || is_trusted()) {
             Self::Plain
         } else if !is_shared && here.private_overlaps(there).any(|(own, theirs)| !own.is_foreign_to(theirs)) {
             // This precedes the comparison of sites, because a proof can change the site of a new machine.
@@ -172,6 +201,38 @@ impl Place {
     /// Whether the machine forwards between other members.
     pub fn is_relay(&self) -> bool {
         self.reach != Reach::Local && !self.settings.never_relays
+    }
+
+    /// Whether both machines have this `--site`.
+    pub(crate) fn both_name(&self, other: &Self, site: &str) -> bool {
+        [self, other].iter().all(|place| place.settings.site.as_deref() == Some(site))
+    }
+
+    /// Whether both machines have `--encrypt between-sites`.
+    #[doc(hidden)]
+    pub fn both_trust(&self, other: &Self) -> bool {
+        self.settings.trusts_site && other.settings.trusts_site
+    }
+
+    #[doc(hidden)]
+    pub fn shares_private_segment(&self, other: &Self) -> bool {
+        self.private_overlaps(other).any(|(own, theirs)| own.shares_id(theirs))
+    }
+
+    /// Whether this machine has given up the plain path to a member.
+    pub(crate) fn has_given_up(&self, peer: &PeerId) -> bool {
+        self.tunnelled.len() >= TUNNELLED_MAX || self.tunnelled.contains(peer)
+    }
+
+    /// The addresses of the mesh that the machine need not advertise.
+    pub(crate) fn local_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        let all = self.segments.iter().map(|segment| segment.address).chain(self.routed.iter().copied());
+        all.filter(|address| !address.ip().is_loopback())
+    }
+
+    fn has_inner_address(&self, machine: &Machine) -> bool {
+        let advertised = machine.addresses.iter().filter_map(|address| address.parse().ok());
+        self.local_addresses().chain(advertised).any(|address| is_inner(address.ip()))
     }
 
     /// The segments of `other` on which this machine is too.
@@ -202,6 +263,9 @@ impl Place {
     #[doc(hidden)]
     pub fn bounded(mut self) -> Self {
         self.segments.truncate(SEGMENTS_MAX);
+        self.routed.truncate(SEGMENTS_MAX);
+        self.tunnelled.truncate(TUNNELLED_MAX);
+        self.near.truncate(NEAR_MAX);
         self.segments.iter_mut().for_each(|segment| segment.foreign.truncate(FOREIGN_MAX));
         if let Some(tunnel) = &mut self.tunnel {
             tunnel.observed.truncate(TUNNEL_ENTRIES_MAX);
@@ -267,6 +331,15 @@ pub fn is_private(address: IpAddr) -> bool {
     }
 }
 
+/// Whether an address is one of a private network or a VPN. Tailscale uses the range of carrier-grade NAT (RFC 6598).
+#[doc(hidden)]
+pub fn is_inner(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(ip) => ip.is_private() || ip.to_bits() >> 22 == 0x6440_0000 >> 22,
+        IpAddr::V6(ip) => ip.is_unique_local(),
+    }
+}
+
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -306,8 +379,8 @@ mod tests {
     /// The mode of a machine in the site `a` and one in `site`. It must not depend on their order.
     fn mode(here: &Place, there: Option<&Place>, site: &str) -> PairMode {
         let (one, other) = (machine("a"), machine(site));
-        let mode = PairMode::of((&one, Some(here)), (&other, there));
-        assert_eq!(PairMode::of((&other, there), (&one, Some(here))), mode);
+        let mode = PairMode::of((&one, Some(here)), (&other, there), true);
+        assert_eq!(PairMode::of((&other, there), (&one, Some(here)), true), mode);
         mode
     }
 
@@ -346,8 +419,8 @@ mod tests {
     #[test]
     fn settings_and_upgrades_change_the_mode() {
         let with = |site: Option<&str>, encrypts_always, is_upgraded| {
-            let settings = PlaceSettings { site: site.map(String::from), encrypts_always, never_relays: false };
-            Place { settings, is_upgraded, ..Place::default() }
+            let settings = PlaceSettings { site: site.map(String::from), encrypts_always, ..PlaceSettings::default() };
+            Place { settings, is_upgraded, routed: vec![([10, 0, 0, 2], 7400).into()], ..Place::default() }
         };
         let (named, upgraded) = (with(Some("a"), false, false), with(None, false, true));
         assert_eq!(mode(&named, Some(&named), "a"), PairMode::Plain);
@@ -362,6 +435,28 @@ mod tests {
     }
 
     #[test]
+    fn a_named_site_is_plain_between_public_addresses_only_if_both_ask() {
+        let named = |ip: &str, trusts_site| {
+            let settings = PlaceSettings { site: Some("a".into()), trusts_site, ..PlaceSettings::default() };
+            Place { settings, ..on(ip, 24, Some(1), &[]) }
+        };
+        for (one, other, trust, expected) in [
+            ("203.0.113.1", "203.0.113.2", [false, false], PairMode::Encrypted),
+            ("203.0.113.1", "198.51.100.2", [true, false], PairMode::Encrypted),
+            ("203.0.113.1", "198.51.100.2", [true, true], PairMode::Plain),
+            ("2001:db8::1", "2001:db8::2", [false, false], PairMode::Encrypted),
+            ("10.0.0.1", "198.51.100.2", [false, false], PairMode::Encrypted),
+            ("10.0.0.1", "10.0.1.2", [false, false], PairMode::Plain),
+            ("100.64.0.1", "100.101.0.2", [false, false], PairMode::Plain),
+        ] {
+            assert_eq!(mode(&named(one, trust[0]), Some(&named(other, trust[1])), "a"), expected, "{one} {other}");
+        }
+        let (machine, public) = (machine("a"), named("203.0.113.1", false));
+        let end = (&machine, Some(&public));
+        assert_eq!(PairMode::of(end, end, false), PairMode::Plain, "a peer of protocol 4 must agree");
+    }
+
+    #[test]
     fn a_record_round_trips_and_is_bounded() {
         let mut place = on("fd00::1", 64, Some(u64::MAX), &[7; 100]);
         place.segments = vec![place.segments[0].clone(); 100];
@@ -369,6 +464,11 @@ mod tests {
             Some(TunnelRecord::new([1; 32], vec![place.segments[0].address; 100], vec![PeerId([2; 32]); 100]));
         place.reach = Reach::Public;
         assert_eq!(decode::<Place>(&encode(&place)).unwrap(), place);
-        assert!(encode(&place.bounded()).len() < 2_000);
+        let mut place = place.bounded();
+        assert!(encode(&place).len() < 2_000);
+        place.routed = vec![place.segments[0].address; 100];
+        (place.tunnelled, place.near) = (vec![PeerId([2; 32]); 100], vec![PeerId([2; 32]); 100]);
+        assert_eq!(decode::<Place>(&encode(&place)).unwrap(), place);
+        assert!(encode(&place.bounded()).len() < 3_000);
     }
 }

@@ -56,6 +56,9 @@ impl Cluster {
             publish_members(env);
         }
         env.announce_round_trips();
+        if env.take_closeness_change() {
+            self.places.review_soon();
+        }
         let (commands, probes) = env.peers.tick(env.cx.now(), &env.state);
         for command in commands {
             match command {

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use super::{Copies, Demand, OwnCopy, Review, log};
 use crate::base::ids::{ClaimId, PeerId, TaskId, VolumeId};
 use crate::base::injected_bug::CopyBug;
+use crate::base::order::OrderBy;
 use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
@@ -312,11 +313,14 @@ fn order_for(env: &Env, id: &VolumeId, block: &BlockVolume, volume: Option<&Volu
     let rounded = |round_trip_ms: u64| (round_trip_ms + 25) / 50 * 50;
     let member = |(peer, record): (PeerId, &CopyRecord)| {
         let round_trip_ms = rounded(env.round_trip_ms(&peer));
-        let addresses = env.state.addresses(&peer).into_iter().filter_map(|one| one.parse::<SocketAddr>().ok());
+        let mut addresses: Vec<SocketAddr> =
+            env.state.addresses(&peer).iter().filter_map(|one| one.parse().ok()).collect();
+        let private = index.plain_addresses(&me, &peer);
+        addresses.order_by_key(|address| !private.contains(address));
         // Each address that is out of reach would delay the connection by a timeout.
         let gateway = index.encrypted_gateway(&me, &peer);
         let is_direct = gateway.is_none() || index.pair_mode(&me, &peer) == PairMode::Switching;
-        let advertised = addresses.map(|address| address.ip()).filter(|_| is_direct);
+        let advertised = addresses.iter().map(SocketAddr::ip).filter(|_| is_direct);
         let hosts = gateway.map(Into::into).into_iter().chain(advertised).collect();
         (peer, build!(Member { hosts, contact: record.report.contact, round_trip_ms }))
     };

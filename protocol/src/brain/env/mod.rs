@@ -52,6 +52,7 @@ pub(super) use confinement::{PUBLISH_MS, is_plain_job};
 pub(crate) use duties::Duty;
 pub(super) use kept_rooms::may_keep_room;
 pub(super) use peers::Peers;
+pub(super) use round_trips::Closeness;
 
 /// What every component works with.
 #[derive(Debug)]

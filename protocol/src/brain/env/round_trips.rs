@@ -32,6 +32,21 @@ const UNKNOWN_MS: u64 = 300;
 /// A measurement is dropped this long after its last sample, in ms.
 const KEPT_MS: u64 = 600_000;
 
+/// A member of another site is near with a round trip up to the first of these, and distant above the second, in ms.
+const SHARING_MS: (u64, u64) = (5, 15);
+
+/// What a measured round trip means for sharing load with a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::brain) enum Closeness {
+    Near,
+    /// The earlier verdict stays, so that a busy host does not make it flap.
+    Unclear,
+    /// It is too far for a member of another site.
+    Distant,
+    /// It is too far even for a member of this site.
+    Remote,
+}
+
 /// The recent samples of one neighbour.
 #[derive(Debug, Default)]
 struct Samples {
@@ -58,6 +73,16 @@ impl Samples {
         self.round_trips_ms.len() >= SAMPLES_MIN
     }
 
+    /// One short sample proves nearness, but a long one may have waited for a busy daemon.
+    fn closeness(&self) -> Option<Closeness> {
+        Some(match *self.round_trips_ms.iter().min()? {
+            ms if ms <= SHARING_MS.0 => Closeness::Near,
+            ms if ms <= SHARING_MS.1 || !self.is_settled() => Closeness::Unclear,
+            ms if ms < NEAR_MS => Closeness::Distant,
+            _ => Closeness::Remote,
+        })
+    }
+
     fn shortest_ms(&self) -> Option<u64> {
         let shortest = *self.round_trips_ms.iter().min()?;
         Some(if shortest <= LAN_MS { 0 } else { shortest.min(ROUND_TRIP_MS_MAX) })
@@ -82,6 +107,8 @@ pub(super) struct RoundTrips {
     slowest_ms: u64,
     /// That value when the daemon was last told of a change.
     announced_ms: u64,
+    /// Whether the closeness of a member has changed since the last [`Env::take_closeness_change`].
+    has_new_closeness: bool,
 }
 
 impl RoundTrips {
@@ -92,7 +119,9 @@ impl RoundTrips {
         let has_dropped = self.measured.len() < count;
         let samples = self.measured.entry(from).or_default();
         let before = (samples.shortest_ms(), samples.is_settled());
+        let closeness = samples.closeness();
         samples.add(now_ms, round_trip_ms);
+        self.has_new_closeness |= has_dropped || samples.closeness() != closeness;
         has_dropped || (samples.shortest_ms(), samples.is_settled()) != before
     }
 
@@ -169,6 +198,16 @@ impl Env {
         if self.peers.round_trips.take_change() {
             self.dirty.notify_machines();
         }
+    }
+
+    /// The closeness of each member that heartbeats measure.
+    pub(in crate::brain) fn closeness(&self) -> BTreeMap<PeerId, Closeness> {
+        let measured = self.peers.round_trips.measured.iter();
+        measured.filter_map(|(peer, samples)| Some((*peer, samples.closeness()?))).collect()
+    }
+
+    pub(in crate::brain) fn take_closeness_change(&mut self) -> bool {
+        std::mem::take(&mut self.peers.round_trips.has_new_closeness)
     }
 
     /// A safe estimate of the round trip to a member, in ms. It is 0 on a LAN.

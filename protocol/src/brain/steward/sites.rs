@@ -77,7 +77,8 @@ fn new_copies(env: &Env, app: &AppId, service: &ServiceSpec) -> usize {
 }
 
 impl Steward {
-    /// The weight of each site for an app. It rises with the app's tasks there, and one site always leads.
+    /// The weight of each site for an app. It rises with the app's tasks there, and one site always leads. The
+    /// sites that are measured to be near the leader share its weight.
     ///
     /// It is empty with one site, and for an app with a single task. A framework's tasks state their own preferences.
     pub(crate) fn site_weights(&self, env: &Env, app: &AppId) -> SiteWeights {
@@ -137,7 +138,12 @@ impl Steward {
             _ => leaders.iter().copied().max_by_key(|site| sites[site].merit(app, &services)),
         };
         let weight = |site: &str, count: u32| 1 + 2 * count.min(HOLDS_COPIES / 4) + u32::from(best == Some(site));
-        tasks.into_iter().map(|(site, count)| (site.to_string(), weight(site, count))).collect()
+        let near = best.map(|best| index.sites_near(best)).unwrap_or_default();
+        let weight_of = |site: &str, count: u32| match best.zip(most).filter(|_| near.contains(site)) {
+            Some((best, most)) => weight(best, most),
+            None => weight(site, count),
+        };
+        tasks.into_iter().map(|(site, count)| (site.to_string(), weight_of(site, count))).collect()
     }
 
     /// Orders the machines for a service's next task: by spreading, and then by site. A task that creates a mirrored

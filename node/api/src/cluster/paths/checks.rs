@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rialto_node_network::Network;
 use rialto_protocol::api::{Check, listed};
-use rialto_protocol::model::place::is_private;
+use rialto_protocol::model::place::{is_inner, is_private};
 
 use super::{Path, Survey};
 use crate::Api;
@@ -84,7 +84,7 @@ fn routing(survey: &Survey, fallen_back: Vec<String>, port: u16) -> Check {
     add(Finding::Warning, "silent", &|path| over(path, "vxlan") && !path.end.is_older, &|names| {
         format!(
             "VXLAN to {names} is silent: allow UDP 4789 and ICMP echo requests from the task range; if NAT separates \
-             the machines, give them different sites"
+             the machines, start one with --encrypt always"
         )
     });
     add(Finding::Warning, "untried", &|_| true, &|names| format!("not tried yet: {names}; run `rialto doctor` again"));
@@ -129,7 +129,7 @@ fn relays(survey: &Survey, port: u16) -> Option<Check> {
     })
 }
 
-/// Warns of plain traffic that leaves the site, unless the operator has named the site.
+/// Warns of plain traffic that leaves the site or the private network, unless the operator has asked for it.
 fn encryption(survey: &Survey, port: u16) -> Option<Check> {
     let site = &survey.ends.get(&survey.me)?.site;
     // Upgraded machines share the site `default` wherever they are, so a public address counts as another site.
@@ -139,10 +139,19 @@ fn encryption(survey: &Survey, port: u16) -> Option<Check> {
     let switching = names(survey, |path| path.is_switching).map(|names| {
         format!(
             "traffic with {names} is not encrypted until the tunnel answers: allow UDP {port} between the machines, or \
-             give them the same --site if you trust that network"
+             give them the same --site and --encrypt between-sites if you trust that network"
         )
     });
-    let findings: Vec<String> = older.into_iter().chain(switching).collect();
+    let is_public = |path: &Path| path.plain_at.is_some_and(|at| !is_private(at) && !is_inner(at));
+    let public =
+        names(survey, |path| is_public(path) && !(path.end.is_older || path.is_switching || path.end.is_trusted));
+    let public = public.map(|names| {
+        format!(
+            "traffic with {names} goes to a public address and is not encrypted: upgrade rialtod on every machine, or \
+             start this peer with --encrypt always"
+        )
+    });
+    let findings: Vec<String> = older.into_iter().chain(switching).chain(public).collect();
     (!findings.is_empty()).then(|| check("encryption", Finding::Warning, findings.join("; ")))
 }
 
@@ -175,6 +184,7 @@ mod tests {
             let (mut end, mut status, has) = (PathEnd::default(), PathStatus::default(), |flag| words.contains(&flag));
             (end.name, end.site, end.has_subnet) = (words[0].into(), words[1].into(), true);
             (end.is_down, end.is_older, end.is_relay) = (has("down"), has("older"), has("relays"));
+            end.is_trusted = has("trusted");
             end.is_reachable = end.is_relay || has("reachable");
             let plain_at = if has("public") { [203, 0, 113, 1] } else { [10, 0, 0, 1] };
             let plain_at = (has("ip") || has("vxlan")).then_some(plain_at.into());
@@ -201,6 +211,7 @@ mod tests {
         for others in [
             &["m2 home ok ip", "m3 home ok vxlan older", "m4 home down ip"][..],
             &["m2 home ok udp", "m3 upstairs ok udp"],
+            &["m2 home ok vxlan public trusted"],
             &["c1 cloud ok udp relays"],
             &["c1 cloud ok udp relays", "c2 cloud ok udp relays", "o1 office ok udp relayed"],
         ] {
@@ -223,6 +234,7 @@ mod tests {
             (&["c1 cloud ok udp reachable", "o1 office ok udp"], "warning relays", "the sites home, office"),
             (&["m2 away ok vxlan older"], "warning encryption", "m2 is not encrypted: upgrade"),
             (&["m2 home ok vxlan older public"], "warning encryption", "m2 is not encrypted: upgrade"),
+            (&["m2 home ok vxlan public"], "warning encryption", "m2 goes to a public address"),
             (&["m2 home ok vxlan switching"], "warning encryption", "until the tunnel answers"),
             (&["c1 cloud ok tcp relays"], "warning udp", "this machine and c1"),
         ] {

@@ -1,12 +1,13 @@
 //! Queries over the `place` records of the members.
 
 use std::cmp::Reverse;
+use std::net::SocketAddr;
 
 use super::LedgerIndex;
 use crate::base::ids::PeerId;
 use crate::base::order::OrderBy;
 use crate::model::Machine;
-use crate::model::place::{PairMode, Place};
+use crate::model::place::{PairMode, Place, is_inner};
 
 impl LedgerIndex {
     /// The record of a machine. That of a downgraded machine is out of date, and is ignored.
@@ -33,10 +34,57 @@ impl LedgerIndex {
         let (Some(first), Some(second)) = (self.machines.get(one), self.machines.get(other)) else {
             return PairMode::Undecided;
         };
-        let mode = PairMode::of((first, self.place(one)), (second, self.place(other)));
-        // An older peer has no record, so the other can only have insisted on encryption.
-        let has_older = first.predates_sites() || second.predates_sites();
-        if has_older && mode != PairMode::Encrypted { PairMode::Plain } else { mode }
+        let (here, there, guarded) = (self.place(one), self.place(other), self.guards_plain_paths());
+        let has_failed = |(here, there): (&Place, &Place)| {
+            !here.both_trust(there) && (here.has_given_up(other) || there.has_given_up(one))
+        };
+        match PairMode::of((first, here), (second, there), guarded) {
+            PairMode::Encrypted => PairMode::Encrypted,
+            // An older peer has no record, so the other can only have insisted on encryption.
+            _ if first.predates_sites() || second.predates_sites() => PairMode::Plain,
+            PairMode::Plain if guarded && one != other && here.zip(there).is_some_and(has_failed) => {
+                PairMode::Switching
+            }
+            mode => mode,
+        }
+    }
+
+    /// A machine's advertised addresses, and then its other local ones.
+    #[doc(hidden)]
+    pub fn all_addresses(&self, peer: &PeerId) -> Vec<SocketAddr> {
+        let advertised = self.machines.get(peer).into_iter().flat_map(|machine| &machine.addresses);
+        let mut addresses: Vec<SocketAddr> = advertised.filter_map(|address| address.parse().ok()).collect();
+        for address in self.place(peer).into_iter().flat_map(Place::local_addresses) {
+            if !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+        addresses
+    }
+
+    /// Whether only their `--site` lets two machines exchange plain traffic. Each must then prove an address of the other
+    /// first, because a private address may belong to any network.
+    #[doc(hidden)]
+    pub fn is_plain_by_name(&self, one: &PeerId, other: &PeerId) -> bool {
+        let is_named = |(here, there): (&Place, &Place)| {
+            here.both_name(there, self.site_of(one)) && !here.shares_private_segment(there)
+        };
+        self.guards_plain_paths() && self.place(one).zip(self.place(other)).is_some_and(is_named)
+    }
+
+    /// The addresses of `peer` to which `me` may send plain traffic if the pair is plain, with the best first. It is
+    /// empty for a pair that predates these rules, which uses the advertised addresses.
+    #[doc(hidden)]
+    pub fn plain_addresses(&self, me: &PeerId, peer: &PeerId) -> Vec<SocketAddr> {
+        let places = self.place(me).zip(self.place(peer)).filter(|_| self.guards_plain_paths());
+        let Some((here, there)) = places else { return Vec::new() };
+        if !self.is_plain_by_name(me, peer) {
+            return here.shared(there).filter(|segment| segment.is_private()).map(|segment| segment.address).collect();
+        }
+        let mut addresses = self.all_addresses(peer);
+        addresses.retain(|address| is_inner(address.ip()) || here.both_trust(there));
+        addresses.order_by_key(|address| (!is_inner(address.ip()), address.is_ipv6()));
+        addresses
     }
 
     /// Whether a pair of `me` needs the tunnel. A machine that is down and has no tunnel does not count, because its

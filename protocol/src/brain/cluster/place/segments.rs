@@ -9,11 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
-use super::{Contacts, backoff_ms, seniority, site};
+use super::{Contacts, backoff_ms, is_running, seniority, site};
 use crate::base::ids::PeerId;
 use crate::brain::env::Env;
-use crate::membership::State;
-use crate::model::Machine;
 use crate::model::place::{FOREIGN_MAX, Place, Proof, Reach, SEGMENTS_MAX, Segment};
 
 /// The maximum number of proofs in flight on one segment.
@@ -313,13 +311,6 @@ fn knows_the_cluster(env: &Env, contacts: &Contacts) -> bool {
     let index = env.state.index();
     let is_settled = |place: &Place| place.site.is_some() && place.segments.iter().all(|one| one.id.is_some());
     contacts.linked.iter().any(|peer| index.is_older(peer) || index.place(peer).is_some_and(is_settled))
-}
-
-/// Whether a member's daemon should answer.
-fn is_running(env: &Env, peer: &PeerId) -> bool {
-    let is_away = |machine: &Machine| machine.switched_off || machine.restarting_until.is_some();
-    env.peers.members().state(peer) == State::Alive
-        && !env.state.index().machines.get(peer).is_some_and(|one| is_away(one))
 }
 
 fn is_loopback(segment: &Segment) -> bool {
