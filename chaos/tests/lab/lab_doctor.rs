@@ -127,7 +127,8 @@ fn a_closed_firewall_is_named_from_any_machine_and_fixed_only_on_its_own() {
         return;
     }
     let mut lab = Lab::new(2).unwrap();
-    lab.set_flags(&["--overlay", "always"]);
+    // The pair stays on VXLAN while that is silent.
+    lab.set_flags(&["--overlay", "always", "--site", "lab", "--encrypt", "between-sites"]);
     lab.found().unwrap();
     let (healthy, broken) = (lab.machine(0), lab.machine(1));
     wait_until_healthy(healthy, 2);

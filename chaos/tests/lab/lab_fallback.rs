@@ -13,6 +13,8 @@ services:
     deploy: {replicas: 3, placement: {max_replicas_per_node: 1}}
 ";
 
+/// Without these flags, a pair whose plain paths are both silent moves to the encrypted tunnel.
+const STAYS_PLAIN: [&str; 4] = ["--site", "lab", "--encrypt", "between-sites"];
 const BLOCK_VXLAN: &str = "table ip wall { chain wall { type filter hook input priority 0; udp dport 4789 drop; }; }";
 
 /// The path to each other machine, such as `m2 vxlan, m3 direct`.
@@ -59,6 +61,7 @@ fn only_the_pairs_whose_direct_route_fails_use_vxlan() {
         return;
     }
     let mut lab = Lab::new(3).unwrap();
+    lab.set_flags(&STAYS_PLAIN);
     lab.filter_sources(0, 1).unwrap();
     lab.filter_sources(0, 2).unwrap();
     // The third machine does not answer through the tunnel, like a peer of protocol 2.
@@ -98,6 +101,7 @@ fn lab_examples_a_pair_follows_changes_of_the_network() {
         return;
     }
     let mut lab = Lab::new(2).unwrap();
+    lab.set_flags(&STAYS_PLAIN);
     lab.found().unwrap();
     let wait_for_both = |lab: &Lab, path: &str| {
         wait_for_paths(lab.machine(0), &format!("m2 {path}"));
