@@ -193,16 +193,16 @@ impl Internet {
     }
 }
 
-fn enable_routing(netns: &str) -> Result<()> {
+pub(super) fn enable_routing(netns: &str) -> Result<()> {
     let script =
         "cd /proc/sys/net/ipv4; echo 1 >ip_forward; echo 0 >conf/all/rp_filter; echo 0 >conf/default/rp_filter";
     run("nsenter", &[&enter(netns), "sh", "-ec", script]).map(drop)
 }
 
-fn nft(netns: &str, script: &str) -> Result<()> {
+pub(super) fn nft(netns: &str, script: &str) -> Result<()> {
     feed("nsenter", &[&enter(netns), "nft", "-f", "-"], script)
 }
 
-fn enter(netns: &str) -> String {
+pub(super) fn enter(netns: &str) -> String {
     format!("--net={}", processes::netns_path(netns).display())
 }

@@ -8,7 +8,10 @@ use nix::unistd::geteuid;
 use super::allocation::Allocation;
 use super::command::in_namespace;
 use super::faults::port;
-use super::{Binaries, Faults, Internet, LabError, Machine, Result, Site, cleanup, command, processes, run, until};
+use super::{
+    Binaries, Datacentre, Faults, Internet, LabError, Machine, Provider, Result, Site, cleanup, command, processes,
+    run, until,
+};
 
 /// The timeout until every peer of a new cluster sees all others.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -27,7 +30,17 @@ pub struct Lab {
     bridge: Option<String>,
     /// Present if the machines are in sites. Each site then has its own bridge.
     internet: Option<Internet>,
+    /// Present if the machines are rented servers, which share no bridge.
+    datacentre: Option<Datacentre>,
     allocation: Allocation,
+}
+
+/// How the machines of a lab are connected.
+#[derive(Clone, Copy)]
+enum Layout<'a> {
+    Bridge,
+    Sites(&'a [Site]),
+    Rented(Provider),
 }
 
 /// Checks whether this host can run a lab of namespaces, and returns the reason if not.
@@ -52,32 +65,51 @@ pub fn can_build() -> std::result::Result<(), String> {
 impl Lab {
     /// Creates the machines `m1` to `mN`, booted and connected, with no peer running.
     pub fn new(machines: usize) -> Result<Self> {
-        Self::with(machines, Binaries::find()?, None)
+        Self::with(machines, Binaries::find()?, Layout::Bridge)
     }
 
     /// Like [`Lab::new`], with one machine for each of at most eight entries. The peers listen on all addresses, as they
     /// do by default. Network faults are those of [`Lab::internet`].
     pub fn in_sites(sites: &[Site]) -> Result<Self> {
-        Self::with(sites.len(), Binaries::find()?, Some(sites))
+        Self::with(sites.len(), Binaries::find()?, Layout::Sites(sites))
+    }
+
+    /// Like [`Lab::new`], with at most 30 servers of a provider. The peers get no flag about the network. Network faults
+    /// are those of [`Lab::datacentre`].
+    pub fn at(provider: Provider, machines: usize) -> Result<Self> {
+        Self::with(machines, Binaries::find()?, Layout::Rented(provider))
     }
 
     /// Creates machines that cannot start a peer. This tests the network alone and needs no binaries.
     pub fn bare(machines: usize) -> Result<Self> {
-        Self::with(machines, Binaries { rialtod: "/nonexistent".into(), rialto: "/nonexistent".into() }, None)
+        Self::with(machines, Binaries { rialtod: "/nonexistent".into(), rialto: "/nonexistent".into() }, Layout::Bridge)
     }
 
-    fn with(machines: usize, binaries: Binaries, sites: Option<&[Site]>) -> Result<Self> {
+    fn with(machines: usize, binaries: Binaries, layout: Layout<'_>) -> Result<Self> {
         let allocation = Allocation::take()?;
         let bridge = allocation.netns("net");
         run("ip", &["netns", "add", &bridge])?;
         in_namespace(&bridge, "link set lo up\nlink add br0 type bridge stp_state 0\nlink set br0 up\n")?;
-        let internet = sites.map(|sites| Internet::build(&allocation, &bridge, sites)).transpose()?;
-        let mut lab =
-            Lab { machines: Vec::new(), faults: Faults::default(), bridge: Some(bridge), internet, allocation };
+        let (internet, datacentre) = match layout {
+            Layout::Bridge => (None, None),
+            Layout::Sites(sites) => (Some(Internet::build(&allocation, &bridge, sites)?), None),
+            Layout::Rented(provider) => (None, Some(Datacentre::build(&allocation, &bridge, provider, machines)?)),
+        };
+        let mut lab = Lab {
+            machines: Vec::new(),
+            faults: Faults::default(),
+            bridge: Some(bridge),
+            internet,
+            datacentre,
+            allocation,
+        };
         for index in 0..machines.min(MACHINES_MAX) {
             let folder = lab.allocation.folder().join(port(index));
             let mut machine = Machine::new(port(index), lab.allocation.address(index), folder, binaries.clone())?;
-            if let (Some(internet), Some(sites)) = (&lab.internet, sites) {
+            if let Some(datacentre) = &lab.datacentre {
+                (machine.address, machine.has_default_addresses) = (datacentre.address(index), true);
+            }
+            if let (Some(internet), Layout::Sites(sites)) = (&lab.internet, layout) {
                 (machine.address, machine.has_default_addresses) = (internet.address(index).0, true);
                 if sites[index] == Site::Cloud {
                     machine.set_flags(&["--advertise", &internet.public_address(index).to_string()]);
@@ -95,7 +127,14 @@ impl Lab {
     pub fn on_loopback(machines: usize) -> Result<Self> {
         let allocation = Allocation::take()?;
         let binaries = Binaries::find()?;
-        let mut lab = Lab { machines: Vec::new(), faults: Faults::default(), bridge: None, internet: None, allocation };
+        let mut lab = Lab {
+            machines: Vec::new(),
+            faults: Faults::default(),
+            bridge: None,
+            internet: None,
+            datacentre: None,
+            allocation,
+        };
         for index in 0..machines.min(MACHINES_MAX) {
             let folder = lab.allocation.folder().join(port(index));
             let mut machine =
@@ -116,9 +155,15 @@ impl Lab {
         self.internet.as_mut().expect("a lab with sites")
     }
 
-    /// The namespace of the bridge to which a machine is linked.
+    /// The provider's network. Panics unless the lab comes from [`Lab::at`].
+    pub fn datacentre(&self) -> &Datacentre {
+        self.datacentre.as_ref().expect("a lab at a provider")
+    }
+
+    /// The namespace of the bridge or the router to which a machine is linked.
     fn bridge_of(&self, index: usize) -> Option<&str> {
-        self.internet.as_ref().map(|internet| internet.segment(index)).or(self.bridge.as_deref())
+        let of_site = self.internet.as_ref().map(|internet| internet.segment(index));
+        of_site.or(self.datacentre.as_ref().map(Datacentre::uplinks)).or(self.bridge.as_deref())
     }
 
     /// Adds flags to every later start of every peer.
@@ -248,6 +293,11 @@ impl Lab {
             "ip",
             &["link", "add", "name", &port, "netns", bridge, "type", "veth", "peer", "name", "eth0", "netns", &netns],
         )?;
+        in_namespace(&netns, &format!("link set lo up\nlink set eth0 address {}\n", self.machines[index].mac()))?;
+        if let Some(datacentre) = &self.datacentre {
+            datacentre.connect(index, &netns)?;
+            return self.machines[index].power_on(netns);
+        }
         in_namespace(bridge, &format!("link set {port} master br0\nlink set {port} up\n"))?;
         let addressing = match self.internet.as_ref().map(|internet| internet.address(index)) {
             Some((address, prefix, via)) => {
@@ -255,8 +305,7 @@ impl Lab {
             }
             None => format!("addr add {}/24 dev eth0", self.allocation.address(index)),
         };
-        in_namespace(&netns, &format!("link set eth0 address {}\n", self.machines[index].mac()))?;
-        in_namespace(&netns, &format!("link set lo up\nlink set eth0 up\n{addressing}\n"))?;
+        in_namespace(&netns, &format!("link set eth0 up\n{addressing}\n"))?;
         self.machines[index].power_on(netns)
     }
 

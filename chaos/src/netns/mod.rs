@@ -6,7 +6,7 @@
 //! therefore kill a whole machine without a packet leaving it.
 //!
 //! Network faults are nftables rules on the bridge: two-way cuts, one-way cuts and packet loss. [`Lab::in_sites`] puts
-//! the machines behind routers, with NAT and delay between them.
+//! the machines behind routers, with NAT and delay between them. [`Lab::at`] connects them as a provider does.
 //!
 //! ```no_run
 //! # fn main() -> Result<(), rialto_chaos::netns::LabError> {
@@ -46,6 +46,7 @@ mod mounts;
 mod otlp;
 mod probe;
 mod processes;
+mod provider;
 mod python;
 mod sftp_server;
 mod surges;
@@ -70,6 +71,7 @@ pub use mirrors::can_mirror;
 pub use otlp::OtlpReceiver;
 pub use probe::{NetworkHandle, Service, until};
 pub use processes::{processor_time, resident_bytes};
+pub use provider::{Datacentre, Provider};
 pub use python::python_sdk;
 pub use sftp_server::SftpServer;
 pub use surges::{Surge, Surges};

@@ -4,6 +4,7 @@ mod faults;
 mod host_changes;
 mod lan;
 mod narrow_paths;
+mod providers;
 mod services;
 mod slow_link;
 
