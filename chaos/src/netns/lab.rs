@@ -74,8 +74,8 @@ impl Lab {
         Self::with(sites.len(), Binaries::find()?, Layout::Sites(sites))
     }
 
-    /// Like [`Lab::new`], with at most 30 servers of a provider. The peers get no flag about the network. Network faults
-    /// are those of [`Lab::datacentre`].
+    /// Like [`Lab::new`], with at most 30 servers of a provider. The peers get no flag about the network. Network
+    /// faults are those of [`Lab::datacentre`].
     pub fn at(provider: Provider, machines: usize) -> Result<Self> {
         Self::with(machines, Binaries::find()?, Layout::Rented(provider))
     }

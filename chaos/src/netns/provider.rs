@@ -18,7 +18,8 @@ const PUBLIC_GATEWAY: Ipv4Addr = Ipv4Addr::new(172, 31, 255, 1);
 pub enum Provider {
     /// A public `/32` address on `eth0`, and a private one on `eth1`, whose MTU is 1,450.
     Hetzner,
-    /// A private `/32` address behind 1:1 NAT, with an MTU of 1,460. It is one of Berlin, within the default task range.
+    /// A private `/32` address behind 1:1 NAT, with an MTU of 1,460. It is one of Berlin, within the default task
+    /// range.
     Google,
     /// A private address behind 1:1 NAT. Each zone has two servers in a `/20` subnet, whose router answers all ARP.
     Aws,

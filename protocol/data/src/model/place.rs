@@ -157,7 +157,8 @@ pub enum PairMode {
     Plain,
     /// A record or a proof is missing. An existing route stays, also one into the tunnel, and none is added.
     Undecided,
-    /// Both were upgraded, or their plain path has failed. That path stays until the tunnel has carried probes both ways.
+    /// Both were upgraded, or their plain path has failed. That path stays until the tunnel has carried probes both
+    /// ways.
     Switching,
     /// Through the tunnel, or not at all.
     Encrypted,

@@ -62,8 +62,8 @@ impl LedgerIndex {
         addresses
     }
 
-    /// Whether only their `--site` lets two machines exchange plain traffic. Each must then prove an address of the other
-    /// first, because a private address may belong to any network.
+    /// Whether only their `--site` lets two machines exchange plain traffic. Each must then prove an address of the
+    /// other first, because a private address may belong to any network.
     #[doc(hidden)]
     pub fn is_plain_by_name(&self, one: &PeerId, other: &PeerId) -> bool {
         let is_named = |(here, there): (&Place, &Place)| {

@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 
 use super::{Block, Range};
 
-/// The task ranges from which a new cluster picks, in order. They avoid the defaults of Kubernetes. The last two are for
-/// a host that routes all of `10.0.0.0/8`.
+/// The task ranges from which a new cluster picks, in order. They avoid the defaults of Kubernetes. The last two are
+/// for a host that routes all of `10.0.0.0/8`.
 const CANDIDATES: [Range; 8] = [
     Range::DEFAULT,
     range([10, 112, 0, 0], 12),

@@ -229,7 +229,8 @@ fn feature_in_use(env: &Env, own: &Place) -> Option<&'static str> {
     (own.tunnel.is_some() && index.others(me).any(is_encrypted)).then_some("encryption between sites")
 }
 
-/// Like [`feature_in_use`], if a peer of protocol 4 would put one of this machine's pairs back on a public or failed path.
+/// Like [`feature_in_use`], if a peer of protocol 4 would put one of this machine's pairs back on a public or failed
+/// path.
 fn guard_in_use(env: &Env, own: &Place, plain: &PlainPaths) -> Option<&'static str> {
     let (index, me) = (env.state.index(), env.cx.me());
     if !index.guards_plain_paths() || env.state.floor().is_some_and(|floor| floor.protocol >= PROTOCOL_TRUST) {

@@ -1,7 +1,8 @@
 //! Finds the members that are near enough to share this machine's load. It has no effect on encryption.
 //!
-//! A rented server has no neighbour on its segment, so it starts a site of its own. Heartbeats measure only some members.
-//! Each machine therefore publishes a few that it has found near, and the sites that these connect count as one.
+//! A rented server has no neighbour on its segment, so it starts a site of its own. Heartbeats measure only some
+//! members. Each machine therefore publishes a few that it has found near, and the sites that these connect count as
+//! one.
 
 use std::collections::BTreeSet;
 

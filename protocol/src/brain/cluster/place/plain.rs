@@ -1,7 +1,7 @@
 //! Proves the addresses for plain traffic within a named site, and gives up the plain paths that fail.
 //!
-//! A member that is down or cut off is silent on every path. A plain path has therefore failed only if the member's daemon
-//! can be reached meanwhile. The record lists such members, and both machines then move to the tunnel.
+//! A member that is down or cut off is silent on every path. A plain path has therefore failed only if the member's
+//! daemon can be reached meanwhile. The record lists such members, and both machines then move to the tunnel.
 //!
 //! # Invariants
 //!
