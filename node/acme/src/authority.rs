@@ -102,11 +102,15 @@ pub fn challenge_certificate(host: &str, key_authorization: &str) -> Result<Cert
     Ok(Certificate { chain, key: key.serialize_pem(), names: vec![host.to_owned()], not_before: 0, not_after })
 }
 
-/// Returns a signing request in DER format, and its new key in PEM format.
-pub(crate) fn signing_request(host: &str) -> Result<(Vec<u8>, String), Error> {
-    let key = KeyPair::generate().map_err(failed)?;
-    let request = host_params(host)?.serialize_request(&key).map_err(failed)?;
-    Ok((request.der().to_vec(), key.serialize_pem()))
+/// Generates the key of an ordered certificate, in PEM format.
+pub(crate) fn new_key() -> Result<String, Error> {
+    Ok(KeyPair::generate().map_err(failed)?.serialize_pem())
+}
+
+/// Returns a signing request in DER format.
+pub(crate) fn signing_request(host: &str, key: &str) -> Result<Vec<u8>, Error> {
+    let key = KeyPair::from_pem(key).map_err(failed)?;
+    Ok(host_params(host)?.serialize_request(&key).map_err(failed)?.der().to_vec())
 }
 
 fn host_params(host: &str) -> Result<CertificateParams, Error> {

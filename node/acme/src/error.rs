@@ -21,6 +21,10 @@ pub enum ErrorKind {
     Publication,
     /// A host, certificate, key or setting is invalid.
     Invalid,
+    /// The authority does not know the account. See [`Account::replacement`](crate::Account::replacement).
+    UnknownAccount,
+    /// The order will never yield a certificate.
+    Abandoned,
 }
 
 /// The message is one line of bounded length, and never quotes a key.
@@ -32,6 +36,7 @@ pub struct Error {
     /// How long the authority wants the client to wait, at most a week.
     pub retry_after: Option<Duration>,
     message: String,
+    is_passing: bool,
 }
 
 impl Error {
@@ -41,7 +46,17 @@ impl Error {
             kind,
             retry_after: None,
             message: message.to_string().chars().take(MESSAGE_MAX).map(printable).collect(),
+            is_passing: matches!(kind, ErrorKind::Unreachable | ErrorKind::UnknownAccount),
         }
+    }
+
+    /// Whether the fault may be the authority's, so that the same request can succeed later.
+    pub fn is_passing(&self) -> bool {
+        self.is_passing
+    }
+
+    pub(crate) fn passing(self) -> Self {
+        Self { is_passing: true, ..self }
     }
 
     pub(crate) fn invalid(message: impl Display) -> Self {

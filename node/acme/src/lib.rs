@@ -2,7 +2,7 @@
 //!
 //! | Source of a [`Certificate`] | Entry point |
 //! |---|---|
-//! | An ACME authority | [`Account::register`] once, then [`Account::order`] for each host |
+//! | An ACME authority | [`Account::register`] once, then [`Account::validate`] and [`Account::collect`] for each host |
 //! | The cluster's authority for private names | [`Authority::generate`] once, then [`Authority::issue`] |
 //! | A user's secret | [`Certificate::from_pem`] |
 //!
@@ -13,17 +13,23 @@ mod authority;
 mod certificate;
 mod dns;
 mod error;
+mod issuance;
 mod order;
+mod pem;
+mod renewal;
+mod retries;
 #[cfg(test)]
 mod tests;
 mod transport;
 
-pub use account::{Account, Directory};
+pub use account::{Account, Directory, ExternalAccount};
 pub use authority::{Authority, challenge_certificate, self_signed};
 pub use certificate::{Certificate, validity};
 pub use dns::{Dns, TsigKey};
 pub use error::{Error, ErrorKind};
+pub use issuance::ValidatedOrder;
 pub use order::{Method, ORDER_TIMEOUT};
+pub use renewal::{RenewalInfo, Suggestion};
 
 /// Whether `name` consists of DNS labels that are safe in a certificate and as the argument of a command.
 fn is_plain_name(name: &str) -> bool {

@@ -1,14 +1,17 @@
 //! Carries the requests of `instant-acme` over reqwest, and turns every failure into an [`Error`].
 
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
 use hyper::header::{DATE, HeaderMap, HeaderName, RETRY_AFTER, USER_AGENT};
+use hyper::http::response::Parts;
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
-use reqwest::{Client, redirect};
+use reqwest::{Client, RequestBuilder, redirect};
+use serde_json::Value;
 use yasna::models::GeneralizedTime;
 
 use crate::{Directory, Error, ErrorKind};
@@ -18,7 +21,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const BODY_MAX: usize = 256 * 1024;
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 86_400);
 
-pub struct Transport(Client);
+#[derive(Clone)]
+pub struct Transport {
+    client: Client,
+    /// The `Retry-After` of the latest response that the library got.
+    retry_after: Arc<Mutex<Option<Duration>>>,
+}
 
 impl Transport {
     /// The client trusts the machine's roots and the directory's, and uses the proxy that the environment names.
@@ -41,7 +49,39 @@ impl Transport {
             builder = builder.tls_certs_merge(roots);
         }
         let unusable = |error| Error::invalid(format!("cannot load the trusted roots: {}", root_cause(&error)));
-        builder.build().map(Self).map_err(unusable)
+        Ok(Self { client: builder.build().map_err(unusable)?, retry_after: Arc::default() })
+    }
+
+    pub fn latest_retry_after(&self) -> Option<Duration> {
+        *self.retry_after.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gets a public document, with its `Retry-After`. A body that is not JSON gives `null`.
+    pub async fn get(&self, url: &str) -> Result<(Value, Option<Duration>), Error> {
+        let (parts, body) = exchange(url, self.client.get(url)).await?;
+        Ok((serde_json::from_slice(&body).unwrap_or_default(), retry_after(&parts.headers)))
+    }
+
+    async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
+        let (mut head, body) = request.into_parts();
+        let Ok(body) = body.collect().await;
+        head.headers.remove(USER_AGENT);
+        let (url, is_directory) = (head.uri.to_string(), head.method == Method::GET);
+        let is_nonce = head.method == Method::HEAD;
+        let request = self.client.request(head.method, &url).headers(head.headers).body(body.to_bytes());
+        let response = exchange(&url, request).await;
+        // An authority has no lasting reason to refuse a nonce.
+        let (mut parts, body) = response.map_err(|error| if is_nonce { error.passing() } else { error })?;
+        *self.retry_after.lock().unwrap_or_else(PoisonError::into_inner) = retry_after(&parts.headers);
+        // The library panics on a huge `Retry-After`, and on a `newNonce` that is not a URI.
+        parts.headers.remove(RETRY_AFTER);
+        if is_directory {
+            let listed = serde_json::from_slice::<Value>(&body).unwrap_or_default();
+            if listed["newNonce"].as_str().is_none_or(|url| url.parse::<Uri>().is_err()) {
+                return Err(Error::refused(format!("{url} is not an ACME directory")).passing());
+            }
+        }
+        Ok(BytesResponse { parts, body: Box::new(body) })
     }
 }
 
@@ -50,41 +90,27 @@ impl HttpClient for Transport {
         &self,
         request: Request<BodyWrapper<Bytes>>,
     ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
-        let client = self.0.clone();
-        Box::pin(async move { send(client, request).await.map_err(|error| instant_acme::Error::Other(error.into())) })
+        let sent = self.clone().send(request);
+        Box::pin(async move { sent.await.map_err(|error| instant_acme::Error::Other(error.into())) })
     }
 }
 
-async fn send(client: Client, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
-    let (mut head, body) = request.into_parts();
-    let Ok(body) = body.collect().await;
-    head.headers.remove(USER_AGENT);
-    let (url, is_directory) = (head.uri.to_string(), head.method == Method::GET);
+async fn exchange(url: &str, request: RequestBuilder) -> Result<(Parts, Bytes), Error> {
     let unreachable = |error: &(dyn std::error::Error + 'static)| {
         Error::new(ErrorKind::Unreachable, format!("cannot reach the authority at {url}: {}", root_cause(error)))
     };
-    let sent = client.request(head.method, &url).headers(head.headers).body(body.to_bytes()).send();
-    let (mut parts, body) = Response::from(sent.await.map_err(|error| unreachable(&error))?).into_parts();
+    let (parts, body) = Response::from(request.send().await.map_err(|error| unreachable(&error))?).into_parts();
     let body = Limited::new(body, BODY_MAX).collect().await.map_err(|error| unreachable(&*error))?.to_bytes();
-
     if !parts.status.is_success() {
         let problem = serde_json::from_slice::<Problem>(&body).ok();
         // The library repeats a request whose nonce was rejected.
         if parts.status != StatusCode::BAD_REQUEST || problem.as_ref().map(problem_type) != Some("badNonce") {
-            let mut error = rejection(&url, parts.status, problem.as_ref());
+            let mut error = rejection(url, parts.status, problem.as_ref());
             error.retry_after = retry_after(&parts.headers);
             return Err(error);
         }
     }
-    // The library panics on a huge `Retry-After`, and on a `newNonce` that is not a URI.
-    parts.headers.remove(RETRY_AFTER);
-    if is_directory {
-        let listed = serde_json::from_slice::<serde_json::Value>(&body).unwrap_or_default();
-        if listed["newNonce"].as_str().is_none_or(|url| url.parse::<Uri>().is_err()) {
-            return Err(Error::refused(format!("{url} is not an ACME directory")));
-        }
-    }
-    Ok(BytesResponse { parts, body: Box::new(body) })
+    Ok((parts, body))
 }
 
 fn rejection(url: &str, status: StatusCode, problem: Option<&Problem>) -> Error {
@@ -97,8 +123,11 @@ fn rejection(url: &str, status: StatusCode, problem: Option<&Problem>) -> Error 
         _ if status.is_server_error() => {
             Error::new(ErrorKind::Unreachable, format!("the authority is unavailable: {cause}"))
         }
-        Some("accountDoesNotExist") => refused(", because it does not know the account; enable ACME again"),
-        Some("externalAccountRequired") => refused(", because it requires an external account, which is not supported"),
+        Some("accountDoesNotExist") => {
+            Error::new(ErrorKind::UnknownAccount, format!("the authority does not know the account: {cause}"))
+        }
+        Some("externalAccountRequired") => refused(", because it needs --eab-key-id and --eab-key-stdin"),
+        _ if matches!(status, StatusCode::NOT_FOUND | StatusCode::REQUEST_TIMEOUT) => refused("").passing(),
         _ => refused(""),
     }
 }
@@ -118,8 +147,11 @@ pub fn describe(problem: &Problem) -> String {
 pub fn from_library(error: instant_acme::Error) -> Error {
     match error {
         instant_acme::Error::Other(other) => other.downcast().map_or_else(Error::refused, |error| *error),
-        instant_acme::Error::Api(problem) => Error::refused(format!("the authority reported: {}", describe(&problem))),
-        other => Error::refused(format!("the authority's response is not valid ACME: {other}")),
+        instant_acme::Error::Api(problem) => {
+            let error = Error::refused(format!("the authority reported: {}", describe(&problem)));
+            if problem_type(&problem) == "badNonce" { error.passing() } else { error }
+        }
+        other => Error::refused(format!("the authority's response is not valid ACME: {other}")).passing(),
     }
 }
 

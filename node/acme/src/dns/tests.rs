@@ -104,3 +104,35 @@ async fn a_slow_command_is_killed_with_its_children() {
     // A zombie has no command line.
     until("the child's end", || fs::read(format!("/proc/{}/cmdline", child.trim())).unwrap_or_default().is_empty());
 }
+
+#[tokio::test]
+async fn a_record_is_added_below_a_wildcard_alias() {
+    let Some(knot) = Knot::start() else { return };
+    let resolver = Resolver { servers: vec![knot.address], authoritative_port: Some(knot.address.port()) };
+    for host in ["hosted.example.com", "deep.er.hosted.example.com"] {
+        let name = format!("_acme-challenge.{host}.");
+        assert_eq!(resolver.alias_at_source(&name).await.unwrap().to_ascii(), "balancer.example.net.");
+        let record = updates(knot.address, Knot::KEY).publish(host, "value".into()).await.unwrap();
+        assert!(resolver.is_visible(&name, "value").await && resolver.alias_at_source(&name).await.is_none());
+        record.remove().await;
+    }
+}
+
+#[tokio::test]
+async fn only_a_clear_answer_shows_that_a_host_has_no_address() {
+    let Some(knot) = Knot::start() else { return };
+    let direct = Resolver { servers: vec![knot.address], authoritative_port: Some(knot.address.port()) };
+    for (host, expected) in [
+        ("ns.example.com", Some(vec![knot.address.ip()])),
+        ("missing.example.com", Some(vec![])),
+        ("example.com", Some(vec![])),
+        ("a.hosted.example.com", None),
+        ("example.org", None),
+    ] {
+        let expected = expected.map(BTreeSet::from_iter);
+        assert_eq!(Dns::default().checked_at(Some(knot.address)).addresses(host).await, expected, "{host}");
+        assert_eq!(direct.addresses(host).await, expected, "{host}");
+    }
+    let [closed] = listeners().map(|listener| listener.local_addr().unwrap());
+    assert_eq!(Dns::default().checked_at(Some(closed)).addresses("ns.example.com").await, None);
+}

@@ -108,13 +108,78 @@ fn a_users_files_are_read_in_any_order() {
 }
 
 #[test]
+fn a_file_is_read_however_it_was_saved() {
+    let certificate = self_signed("a.example.com", 0).unwrap();
+    let Certificate { chain, key, .. } = &certificate;
+    let both = certificate.to_pem();
+    let utf16 = |order: fn(u16) -> [u8; 2]| format!("\u{feff}{both}").encode_utf16().flat_map(order).collect();
+    let texts = [
+        format!("\u{feff}{chain}\u{feff}{key}"),
+        format!("Bag Attributes\n    friendlyName: Bücher\n{key}subject=CN = a\n{chain}\u{1a}"),
+        format!("{chain}{both}{key}"),
+        both.replace('\n', "\r"),
+        both.replace('\n', " \r\n\t  "),
+        both.replace('\n', "\u{a0}\n\n"),
+        both.replace('\n', " "),
+        both.replace('\n', ""),
+        both.replace("PRIVATE", "RSA PRIVATE"),
+        serde_json::to_string(&both).unwrap().replace('/', "\\/"),
+    ];
+    for file in texts.map(String::into_bytes).into_iter().chain([utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]) {
+        assert_eq!(Certificate::from_pem(&file).unwrap(), certificate, "{}", String::from_utf8_lossy(&file));
+    }
+    assert_eq!(Certificate::from_files(&[&utf16(u16::to_le_bytes)[..], key.as_bytes()]).unwrap(), certificate);
+}
+
+#[test]
+fn other_formats_of_openssl_are_read_or_named() {
+    if !require_program("openssl") {
+        return;
+    }
+    let folder = TempDir::new().unwrap();
+    let create = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=a -addext subjectAltName=DNS:a.example.com";
+    run(&folder, &format!("{create} -keyout key -out chain")).unwrap();
+    for (line, cause) in [
+        ("openssl x509 -in chain -text -trustout -addtrust serverAuth; cat key", None),
+        ("openssl pkcs12 -export -in chain -inkey key -passout pass: | openssl pkcs12 -nodes -passin pass:", None),
+        ("openssl pkcs12 -export -in chain -inkey key -passout pass:", Some("openssl pkcs12")),
+        ("openssl x509 -in chain -outform der", Some("-inform der")),
+        ("openssl crl2pkcs7 -nocrl -certfile chain; cat key", Some("openssl pkcs7")),
+        ("openssl req -new -key key -subj /CN=a; cat key", Some("signing request")),
+        ("cat chain; openssl pkey -in key -aes128 -passout pass:hush", Some("encrypted")),
+        ("cat chain; openssl rsa -traditional -in key -aes128 -passout pass:hush", Some("encrypted")),
+    ] {
+        run(&folder, &format!("({line}) >file")).unwrap();
+        let error = Certificate::from_pem(&fs::read(folder.path().join("file")).unwrap()).err();
+        match (error.map(|error| error.to_string()), cause) {
+            (Some(error), Some(cause)) => assert!(error.contains(cause), "{line}: {error}"),
+            (error, cause) => assert_eq!(error.as_deref(), cause, "{line}"),
+        }
+    }
+}
+
+#[test]
+fn renewal_information_names_a_certificate_by_its_issuers_key_and_its_serial() {
+    if !require_program("openssl") {
+        return;
+    }
+    // These are the values of the example in RFC 9773, section 4.1.
+    let key = "69:88:5B:6B:87:46:40:41:E1:B3:7B:84:7B:A0:AE:2C:DE:01:C8:D4";
+    let create = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=a -addext subjectAltName=DNS:a.example.com";
+    let line = format!("{create} -set_serial 0x87654321 -addext 2.5.29.35=DER:30:16:80:14:{key} -keyout -");
+    let certificate = Certificate::from_pem(run(&TempDir::new().unwrap(), &line).unwrap().as_bytes()).unwrap();
+    assert_eq!(certificate.identifier().unwrap().to_string(), "aYhba4dGQEHhs3uEe6CuLN4ByNQ.AIdlQyE");
+}
+
+#[test]
 fn errors_name_the_fault_and_never_quote_the_key() {
     let [one, other] = ["a.example.com", "b.example.com"].map(|host| self_signed(host, 0).unwrap());
     let (_, folder) = authority();
+    let many: String = (0..11).map(|_| self_signed("a.example.com", 0).unwrap().chain).collect();
     for (pem, cause) in [
         (String::new(), "0 private keys"),
         (one.key.clone(), "0 certificates"),
-        (one.chain.repeat(11) + &one.key, "11 certificates"),
+        (many + &one.key, "11 certificates"),
         (one.to_pem() + &other.key, "2 private keys"),
         (other.chain.clone() + &one.key, "matches none"),
         (one.to_pem().replace("PRIVATE", "ENCRYPTED PRIVATE"), "encrypted"),

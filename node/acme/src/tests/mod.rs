@@ -2,5 +2,7 @@
 //! clients.
 
 mod certificates;
+mod faults;
 mod orders;
+mod relay;
 pub mod servers;

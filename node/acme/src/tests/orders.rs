@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
+
 use super::servers::{Knot, Pebble, identity, listeners, script, serve_https};
-use crate::{Account, Directory, Dns, ErrorKind, Method};
+use crate::{Account, Directory, Dns, ErrorKind, ExternalAccount, Method};
 
 #[tokio::test]
 async fn each_challenge_yields_a_certificate() {
@@ -58,6 +60,24 @@ async fn rfc_2136_validates_a_wildcard_and_a_delegated_name() {
     }
 }
 
+#[tokio::test]
+async fn an_external_account_is_bound_and_kept_for_a_replacement() {
+    let key = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ1-_";
+    let Some(pebble) = Pebble::start_with(None, Some(("kid", key))) else { return };
+    let register = |external| Account::register_with(pebble.directory.clone(), "admin@example.com", external);
+    assert!(register(None).await.err().unwrap().to_string().contains("--eab-key-id"));
+    let wrong = register(ExternalAccount::new("kid", "d3Jvbmc=").ok()).await.err().unwrap();
+    assert_eq!(wrong.kind, ErrorKind::Refused);
+
+    let pasted = format!("{}\r\n", key.replace("-_", "+/"));
+    let account = register(Some(ExternalAccount::new("kid", &pasted).unwrap())).await.unwrap();
+    let account = Account::decode(&account.encode()).unwrap().replacement("admin@example.com").await.unwrap();
+    pebble.order(&account, "shop.example.com", Method::Http).await.unwrap();
+    for (id, key) in [("", key), ("a b", key), ("kid", ""), ("kid", "hush!")] {
+        assert!(!ExternalAccount::new(id, key).err().unwrap().to_string().contains("hush"));
+    }
+}
+
 fn faulty_authority(path: &str) -> (String, String) {
     let problem = |kind| format!(r#"{{"type": "urn:ietf:params:acme:error:{kind}", "detail": "one\n\u001btwo"}}"#);
     let dates = "date: Sun, 31 Dec 2000 23:00:00 GMT\r\nretry-after: Mon, 01 Jan 2001 01:00:00 GMT";
@@ -82,7 +102,7 @@ async fn errors_name_their_cause() {
     let register = async |url: String, root: &str| {
         Account::register(Directory::new(url, Some(root.into())), "admin@example.com").await.err().unwrap()
     };
-    for (path, kind, seconds, text) in [
+    let cases = [
         ("limited", ErrorKind::RateLimited, Some(90), "one  two (rateLimited)"),
         ("limited-until", ErrorKind::RateLimited, Some(7200), "429"),
         ("down", ErrorKind::Unreachable, Some(7 * 86_400), "503"),
@@ -91,8 +111,9 @@ async fn errors_name_their_cause() {
         ("huge", ErrorKind::Unreachable, None, "limit"),
         ("bad-nonce-url", ErrorKind::Refused, None, "not an ACME directory"),
         ("page", ErrorKind::Refused, None, "not an ACME directory"),
-    ] {
-        let error = register(format!("https://{address}/{path}"), &root).await;
+    ];
+    let errors = join_all(cases.map(|(path, ..)| register(format!("https://{address}/{path}"), &root))).await;
+    for ((_, kind, seconds, text), error) in cases.into_iter().zip(errors) {
         assert_eq!((error.kind, error.retry_after), (kind, seconds.map(Duration::from_secs)), "{error}");
         assert!(error.to_string().contains(text), "{error}");
     }

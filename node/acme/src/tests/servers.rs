@@ -1,5 +1,6 @@
 //! The servers that the tests start. Each has a loopback address of its own, so no other test takes its free ports.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -62,7 +63,7 @@ impl Drop for Server {
     }
 }
 
-fn tls(stream: TcpStream, chain: &str, key: &str, protocol: &str) -> StreamOwned<ServerConnection, TcpStream> {
+pub fn tls(stream: TcpStream, chain: &str, key: &str, protocol: &str) -> StreamOwned<ServerConnection, TcpStream> {
     let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).map(Result::unwrap).collect();
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
     let key = CertifiedKey::new(chain, rustls::crypto::ring::sign::any_supported_type(&key).unwrap());
@@ -99,6 +100,7 @@ pub fn identity(address: SocketAddr) -> (String, String) {
 /// Pebble, a DNS server that resolves every name to the responders, and the responders to its challenges.
 pub struct Pebble {
     pub directory: Directory,
+    pub api: SocketAddr,
     pub dns: SocketAddr,
     /// The HTTP API of the DNS server.
     pub dns_api: SocketAddr,
@@ -111,6 +113,11 @@ pub struct Pebble {
 impl Pebble {
     /// `resolver` replaces Pebble's own DNS server.
     pub fn start(resolver: Option<SocketAddr>) -> Option<Self> {
+        Self::start_with(resolver, None)
+    }
+
+    /// With the ID and the key of an external account, Pebble requires it.
+    pub fn start_with(resolver: Option<SocketAddr>, external: Option<(&str, &str)>) -> Option<Self> {
         if !require_program("pebble") {
             return None;
         }
@@ -125,6 +132,8 @@ impl Pebble {
         let settings = json!({"pebble": {
             "listenAddress": api, "certificate": "api.pem", "privateKey": "api.key",
             "httpPort": http.local_addr().unwrap().port(), "tlsPort": alpn.local_addr().unwrap().port(),
+            "externalAccountBindingRequired": external.is_some(),
+            "externalAccountMACKeys": BTreeMap::from_iter(external),
         }});
         for (name, text) in [("api.pem", &root), ("api.key", &key), ("pebble.json", &settings.to_string())] {
             fs::write(folder.path().join(name), text).unwrap();
@@ -147,7 +156,7 @@ impl Pebble {
             stream.conn.complete_io(&mut stream.sock).ok();
         });
         let directory = Directory::new(format!("https://{api}/dir"), Some(root));
-        Some(Self { directory, dns, dns_api, folder, published, _servers: [names, pebble] })
+        Some(Self { directory, api, dns, dns_api, folder, published, _servers: [names, pebble] })
     }
 
     /// Returns the account as another machine would read it.
@@ -157,15 +166,24 @@ impl Pebble {
     }
 
     pub async fn order(&self, account: &Account, host: &str, method: Method<'_>) -> Result<Certificate, Error> {
-        let publish = |key_authorization| async move {
-            *self.published.lock().unwrap() = (host.to_owned(), key_authorization);
-            Ok(())
-        };
-        account.order(host, method, publish).await
+        account.order(host, method, |key_authorization| self.publish(host, key_authorization)).await
+    }
+
+    pub async fn publish(&self, host: &str, key_authorization: String) -> Result<(), String> {
+        *self.published.lock().unwrap() = (host.to_owned(), key_authorization);
+        Ok(())
     }
 
     pub fn orders(&self) -> usize {
-        fs::read_to_string(self.folder.path().join("pebble.log")).unwrap().matches("Added order").count()
+        self.logged("Added order")
+    }
+
+    pub fn issued(&self) -> usize {
+        self.logged("Issued certificate")
+    }
+
+    fn logged(&self, text: &str) -> usize {
+        fs::read_to_string(self.folder.path().join("pebble.log")).unwrap().matches(text).count()
     }
 }
 
@@ -196,7 +214,7 @@ impl Knot {
         let zone = format!(
             "$TTL 60\n@ SOA ns admin 1 60 60 60 60\n@ NS ns\nns A {ip}\n\
              _acme-challenge.alias CNAME _acme-challenge.delegated\n_acme-challenge.apex CNAME @\n\
-             _acme-challenge.odd CNAME _acme-challenge.\\-rf\n"
+             _acme-challenge.odd CNAME _acme-challenge.\\-rf\n*.hosted CNAME balancer.example.net.\n"
         );
         fs::write(folder.path().join("knot.conf"), settings).unwrap();
         fs::write(folder.path().join("zone"), zone).unwrap();
