@@ -28,6 +28,18 @@ Examples:
   rialto route acme --directory letsencrypt --contact admin@example.com --agree-terms
   rialto route acme --retry")]
     Acme(Acme),
+    /// Replace certificates from ACME now, each with a new key.
+    ///
+    /// A certificate serves until its successor exists. It is not revoked.
+    #[command(after_help = "Examples:\n  rialto route renew shop.example.com\n  rialto route renew --all")]
+    Renew {
+        /// Host names of routes.
+        #[arg(value_name = "HOST", required_unless_present = "all")]
+        hosts: Vec<String>,
+        /// Replace all certificates of the namespace.
+        #[arg(long, conflicts_with = "hosts")]
+        all: bool,
+    },
     /// Print the certificate of the cluster's authority for private names.
     ///
     /// The authority signs only names in `.internal`, `.test`, `.localhost` and `.home.arpa`.
@@ -53,7 +65,7 @@ pub struct RouteConfig {
 
 #[derive(Debug, Default, Group)]
 pub struct Acme {
-    /// URL of the ACME directory, `letsencrypt` or `letsencrypt-staging`.
+    /// URL of the ACME directory, `letsencrypt`, `letsencrypt-staging` or `zerossl`.
     #[arg(long, value_name = "URL", requires = "contact")]
     pub directory: Option<String>,
     /// Email address for the account.
@@ -65,10 +77,16 @@ pub struct Acme {
     /// File with the root certificate of a private directory's HTTPS server.
     #[arg(long, value_name = "FILE", requires = "directory")]
     pub root: Option<PathBuf>,
+    /// Key ID for an authority that requires an external account binding.
+    #[arg(long, value_name = "ID", requires_all = ["directory", "eab_key_stdin"])]
+    pub eab_key_id: Option<String>,
+    /// Read the HMAC key of the external account binding from stdin.
+    #[arg(long, requires = "eab_key_id")]
+    pub eab_key_stdin: bool,
     /// Retry the failed orders now, as far as the rate limits allow.
-    #[arg(long, conflicts_with_all = ["directory", "contact", "agree_terms", "root", "disable"])]
+    #[arg(long, conflicts_with_all = ["directory", "contact", "agree_terms", "root", "eab_key_id", "disable"])]
     pub retry: bool,
     /// Stop ordering and renewing certificates, and delete the account's key.
-    #[arg(long, conflicts_with_all = ["directory", "contact", "agree_terms", "root"])]
+    #[arg(long, conflicts_with_all = ["directory", "contact", "agree_terms", "root", "eab_key_id"])]
     pub disable: bool,
 }

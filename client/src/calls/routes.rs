@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hyper::Method;
-use rialto_protocol::api::{AcmeBody, AcmeStatus, Envelope, RouteList, RouteRoot};
+use rialto_protocol::api::{AcmeBody, AcmeStatus, CertificateRenewal, Envelope, RouteList, RouteRoot};
 use rialto_protocol::model::route::{RouteSettings, RouteSettingsChange};
 
 use crate::transport::Call;
@@ -46,6 +46,11 @@ impl Client {
     /// Disables ACME (`DELETE /v1/routes/acme`).
     pub async fn disable_acme(&self) -> Result<Envelope<AcmeStatus>, Error> {
         self.call_json(Call::bare(Method::DELETE, "/v1/routes/acme")).await
+    }
+
+    /// Has certificates from ACME replaced, each with a new key (`POST /v1/routes/renew`).
+    pub async fn renew_certificates(&self, body: &CertificateRenewal) -> Result<Envelope<CertificateRenewal>, Error> {
+        self.call_json(Call::with(Method::POST, "/v1/routes/renew", body)).await
     }
 
     /// Gets the certificate of the cluster's authority for private names (`GET /v1/routes/root`).

@@ -19,7 +19,7 @@ pub(crate) struct AcmeDns {
     /// File with the TSIG key for --acme-dns-server, as `[ALGORITHM:]NAME:SECRET`
     #[arg(long, value_name = "FILE")]
     acme_dns_key: Option<PathBuf>,
-    /// Name server to ask whether a challenge's record is visible [default: those of its zone]
+    /// Name server to ask for a host's addresses and a challenge's record [default: the system's and the zone's]
     #[arg(long, value_name = "IP:PORT")]
     acme_dns_check: Option<SocketAddr>,
 }
@@ -38,7 +38,8 @@ impl AcmeDns {
     /// Checks the settings and reads the key. An error is a message.
     pub(super) fn resolve(self) -> Result<Option<Dns>, String> {
         let dns = match (self.acme_dns_command, self.acme_dns_server, self.acme_dns_key) {
-            (None, None, None) => return Ok(None),
+            (None, None, None) if self.acme_dns_check.is_none() => return Ok(None),
+            (None, None, None) => Dns::default(),
             (Some(program), None, None) if program.is_absolute() => Dns::command(program),
             (Some(_), None, None) => return Err("--acme-dns-command needs an absolute path".into()),
             (None, Some(server), Some(file)) => {

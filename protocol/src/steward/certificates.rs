@@ -3,49 +3,34 @@
 //! Every peer computes the same answer from the ledger. The delays keep the cluster within the rate limits of Let's
 //! Encrypt, whichever machines place the orders.
 
+mod budgets;
+mod timing;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use self::budgets::{Buckets, has_room};
+pub(crate) use self::budgets::{Limit, Stored};
 use crate::base::ids::{PeerId, rendezvous, ring};
 use crate::base::order::OrderBy;
 use crate::ledger::index::certificates::Certificates;
-use crate::model::certificate::{AcmePolicy, CertificateFacts, ChallengeType, Failure, Orders, Running, Success};
+use crate::model::certificate::{
+    AcmePolicy, CertificateFacts, ChallengeType, Failure, Orders, Running, Success, local_domain,
+};
 
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
-pub(crate) const WEEK: u64 = 7 * 24 * HOUR;
+const DAY: u64 = 24 * HOUR;
+pub(crate) const WEEK: u64 = 7 * DAY;
 
-/// The delay after each consecutive failure, in ms. The first ones are short, because the next order tries another
-/// challenge or machine. The last one repeats.
-const RETRY_MS: [u64; 8] = [5_000, 20_000, 2 * MINUTE, 15 * MINUTE, 45 * MINUTE, 2 * HOUR, 4 * HOUR, 6 * HOUR];
-/// After this many failures, a host gets one order a day. Let's Encrypt pauses a name that keeps failing more often.
-const FAILURES_MANY: u32 = 128;
-/// After this many unsuccessful orders in an hour, the next one waits for [`REFILL_MS`], even if an administrator
-/// retries. Let's Encrypt allows five failed validations, and one more every 12 minutes.
-const HOURLY_MAX: usize = 4;
-const REFILL_MS: u64 = 12 * MINUTE;
+/// After this many failures of a wildcard, the names below it order their own certificates.
+const WILDCARD_FAILURES_MAX: u32 = 3;
 /// How long an order keeps other machines from ordering, in ms. The daemon ends an order sooner.
 const RUNNING_MS_MAX: u64 = 15 * MINUTE;
 /// How long one ranking of the machines lasts, in ms. A live machine that cannot order delays a host only this long.
 const TURN_MS: u64 = 10 * MINUTE;
 /// A time that is further ahead of the clock does not count, or one wrong clock could suspend the orders.
 const AHEAD_MS_MAX: u64 = 10 * MINUTE;
-
-/// A limit on the orders for new certificates. Let's Encrypt exempts renewals.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Limit<'a> {
-    /// Let's Encrypt allows an account 300 orders in three hours.
-    Account,
-    /// Let's Encrypt issues 50 certificates a week for a registered domain.
-    Domain(&'a str),
-}
-
-impl Limit<'_> {
-    /// The allowed number, and the period in ms.
-    fn size(self) -> (usize, u64) {
-        if self == Limit::Account { (250, 3 * HOUR) } else { (50, WEEK) }
-    }
-}
 
 /// A host that gets its certificate through ACME.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +39,18 @@ pub(crate) struct Need<'a> {
     pub namespace: &'a str,
     /// The stored certificate, which may be from another directory.
     pub held: Option<&'a CertificateFacts>,
+    /// The timestamp of its secret, or 0.
+    pub version: u64,
+    pub wildcard: Option<Wildcard<'a>>,
+}
+
+/// A wildcard of the same namespace that covers a host.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wildcard<'a> {
+    pub host: &'a str,
+    pub held: Option<&'a CertificateFacts>,
+    /// False if its certificate comes from a user.
+    pub is_ordered: bool,
 }
 
 /// A live machine.
@@ -74,6 +71,16 @@ pub(crate) enum Next<'a> {
     Retry(u64),
     /// A limit is reached, at least until this time.
     Limited(Limit<'a>, u64),
+    /// The namespace has used its share of the stored certificates.
+    Full,
+    /// Nothing, because the certificate of a wildcard serves the host.
+    Covered,
+    /// The certificate of this wildcard is about to serve it.
+    AwaitsWildcard(&'a str),
+    /// DNS has no address for the host. The order waits for one until this time.
+    AwaitsAddress(u64),
+    /// No public authority signs names in this top-level domain.
+    Local(&'static str),
     /// No live machine can answer a challenge for the host.
     Unanswerable,
     /// The machines that this peer has just lost may be ordering.
@@ -95,6 +102,8 @@ pub(crate) struct Planner<'a> {
     pub is_minority: bool,
     /// Whether it has lost the others only recently.
     pub is_newly_cut_off: bool,
+    /// Whether the cluster has several namespaces.
+    pub is_shared: bool,
 }
 
 impl<'a> Planner<'a> {
@@ -104,6 +113,11 @@ impl<'a> Planner<'a> {
 
     fn is_within(&self, at: u64, period_ms: u64) -> bool {
         self.is_past(at) && self.now < at.saturating_add(period_ms)
+    }
+
+    /// The version of the setting.
+    pub fn version(&self) -> Option<u64> {
+        self.all.setting().map(|setting| setting.version)
     }
 
     fn orders(&self, host: &'a str) -> impl Iterator<Item = (PeerId, &'a Orders)> + use<'a> {
@@ -127,7 +141,7 @@ impl<'a> Planner<'a> {
 
     /// The number of consecutive failures since an administrator last set the policy.
     pub fn failures(&self, host: &'a str) -> u32 {
-        let version = self.all.setting().map(|setting| setting.version);
+        let version = self.version();
         self.last_failure(host).filter(|(_, last)| Some(last.version) == version).map_or(0, |(_, last)| last.count)
     }
 
@@ -141,40 +155,46 @@ impl<'a> Planner<'a> {
     }
 
     /// The stored certificate, if it is from the current directory.
-    fn current(&self, need: &Need<'a>) -> Option<&'a CertificateFacts> {
+    pub fn current(&self, need: &Need<'a>) -> Option<&'a CertificateFacts> {
         need.held.filter(|held| held.directory.as_ref() == Some(&self.policy.directory))
     }
 
     /// The reason of the host itself why no order may begin now. The order that began at `except` does not count.
     pub fn obstacle(&self, need: &Need<'a>, except: Option<u64>) -> Option<Next<'a>> {
-        let succeeded = self.last_success(need.host).map(|(_, success)| success.began_at);
         match self.current(need) {
             Some(held) => {
-                // A minority gives the other machines time to renew.
-                let due = held.last_part(if self.is_minority { 4 } else { 3 });
-                // To a clock that is far ahead, every new certificate is due at once.
-                let due = due.max(succeeded.map_or(0, |at| at.saturating_add(held.lifetime_ms() / 4)));
+                let due = self.renewal(need, held, except);
                 if self.now < due {
                     return Some(Next::Renew(due));
                 }
             }
-            None if self.is_newly_cut_off => return Some(Next::CutOff),
-            None => {}
+            None => {
+                if let Some(domain) = local_domain(need.host).filter(|_| self.policy.root.is_none()) {
+                    return Some(Next::Local(domain));
+                }
+            }
         }
-        let backed_off = self.last_failure(need.host).map_or(0, |(_, last)| {
-            let delay_ms = match self.failures(need.host) {
-                0 => 0,
-                FAILURES_MANY.. => 24 * HOUR,
-                count => RETRY_MS[(count as usize).min(RETRY_MS.len()) - 1],
-            };
-            let refused_until = last.refused_until.min(last.ended_at.saturating_add(WEEK));
-            last.ended_at.saturating_add(delay_ms).max(refused_until)
-        });
-        let begun = self.orders(need.host).flat_map(|(_, orders)| orders.begun.iter().copied());
-        let recent: Vec<u64> =
-            begun.filter(|at| Some(*at) > succeeded && Some(*at) != except && self.is_within(*at, HOUR)).collect();
-        let refilled = recent.iter().max().filter(|_| recent.len() >= HOURLY_MAX).map_or(0, |last| last + REFILL_MS);
-        Some(backed_off.max(refilled)).filter(|at| self.now < *at).map(Next::Retry)
+        let is_new = self.current(need).is_none() || self.is_forced(need);
+        let cut_off = (is_new && self.is_newly_cut_off).then_some(Next::CutOff);
+        let retry = || Some(self.retry(need.host, except)).filter(|at| self.now < *at).map(Next::Retry);
+        self.cover(need).or(cut_off).or_else(retry)
+    }
+
+    /// Whether a wildcard spares the host an order. A host with a certificate of its own keeps it, as a renewal is free.
+    fn cover(&self, need: &Need<'a>) -> Option<Next<'a>> {
+        let wildcard = need.wildcard.filter(|_| need.held.is_none_or(|held| held.not_after <= self.now))?;
+        let serves = |held: &CertificateFacts| {
+            let is_current = held.directory.as_ref().is_none_or(|directory| *directory == self.policy.directory);
+            is_current && held.covers(need.host) && self.is_past(held.not_before) && self.now < held.last_part(6)
+        };
+        if wildcard.held.is_some_and(serves) {
+            return Some(Next::Covered);
+        }
+        let is_coming = wildcard.is_ordered
+            && self.challenge(wildcard.host).is_some()
+            && self.failures(wildcard.host) < WILDCARD_FAILURES_MAX
+            && self.retry(wildcard.host, None) < self.now + TURN_MS;
+        is_coming.then_some(Next::AwaitsWildcard(wildcard.host))
     }
 
     fn can_answer(&self, peer: &PeerId, challenge: ChallengeType) -> bool {
@@ -184,9 +204,11 @@ impl<'a> Planner<'a> {
     /// The challenge that worked last, or the next one after a challenge that failed.
     fn challenge(&self, host: &'a str) -> Option<ChallengeType> {
         let mut usable = vec![ChallengeType::Http, ChallengeType::TlsAlpn, ChallengeType::Dns];
-        usable.retain(|challenge| *challenge == ChallengeType::Dns || !host.starts_with("*."));
+        if host.starts_with("*.") || self.awaits_address(host).is_some() {
+            usable = vec![ChallengeType::Dns];
+        }
         usable.retain(|challenge| self.live.iter().any(|one| self.can_answer(&one.peer, *challenge)));
-        let next = match (self.last_failure(host), self.last_success(host)) {
+        let next = match (self.last_failure(host).filter(|_| !self.has_moved(host)), self.last_success(host)) {
             (Some((_, failure)), _) if failure.is_challenge => usable.iter().find(|one| **one > failure.challenge),
             (Some((_, failure)), _) => usable.iter().find(|one| **one == failure.challenge),
             (None, success) => usable.iter().find(|one| success.is_some_and(|(_, last)| last.challenge == **one)),
@@ -205,90 +227,66 @@ impl<'a> Planner<'a> {
         live.into_iter().map(|one| one.peer).collect()
     }
 
-    /// The limits that a host's new certificate counts against. A private directory has no limit per domain.
-    fn limits(&self, host: &'a str) -> impl Iterator<Item = Limit<'a>> + use<'a> {
-        let domain = self.policy.root.is_none().then(|| Limit::Domain(registered_domain(host)));
-        [Limit::Account].into_iter().chain(domain)
-    }
-
-    fn usage(&self) -> BTreeMap<Limit<'a>, Usage<'a>> {
-        let mut usage: BTreeMap<Limit<'a>, Usage<'a>> = BTreeMap::new();
-        for ((host, _), orders) in self.all.orders.iter().filter(|(_, one)| one.directory == self.policy.directory) {
-            for limit in self.limits(host) {
-                let times: Vec<u64> = match (limit, &orders.running) {
-                    (Limit::Account, _) if orders.is_renewal => Vec::new(),
-                    (Limit::Account, _) => orders.begun.clone(),
-                    (_, Some(running)) if !orders.is_renewal => vec![running.began_at],
-                    _ => orders.first_issued.into_iter().collect(),
-                };
-                for at in times.into_iter().filter(|at| self.is_within(*at, limit.size().1)) {
-                    usage.entry(limit).or_default().add(&orders.namespace, at);
-                }
+    /// Decides the next step for each host. `stored` lists the stored certificates by namespace.
+    ///
+    /// What is left of a limit goes to the namespace that has used the least of it. Within a namespace, hosts with fewer
+    /// failures come first.
+    pub fn plan(&self, mut needs: Vec<Need<'a>>, stored: &BTreeMap<&str, Stored>) -> BTreeMap<&'a str, Next<'a>> {
+        needs.order_by_cached_key(|need| (self.failures(need.host), need.host));
+        let mut buckets = self.buckets(true);
+        let mut plan = BTreeMap::new();
+        let mut new = Vec::new();
+        let mut turns: BTreeMap<(Option<Limit<'a>>, &str), u64> = BTreeMap::new();
+        for need in needs {
+            let next = self.next(&need);
+            plan.insert(need.host, next);
+            if matches!(next, Next::Order { is_renewal: false, .. }) {
+                let limit = self.limits(need.host).next();
+                let used = || limit.and_then(|limit| buckets.get(&limit)).map_or(0, |one| one.uses(need.namespace));
+                let turn = turns.entry((limit, need.namespace)).or_insert_with(used);
+                *turn += 1;
+                new.push((*turn, need));
             }
         }
-        usage
+        new.order_by_key(|(turn, _)| *turn);
+        let mut rooms = BTreeMap::new();
+        for (_, need) in new {
+            let fits =
+                need.version > 0 || *rooms.entry(need.namespace).or_insert_with(|| has_room(stored, need.namespace));
+            let refusal = if fits { self.charge(&need, &mut buckets) } else { Some(Next::Full) };
+            plan.extend(refusal.map(|refusal| (need.host, refusal)));
+        }
+        plan
     }
 
-    /// Decides the next step for each host. Hosts with fewer failures get the remainder of a limit first.
-    pub fn plan(&self, mut needs: Vec<Need<'a>>) -> BTreeMap<&'a str, Next<'a>> {
-        needs.order_by_cached_key(|need| (self.failures(need.host), need.host));
-        let mut usage = self.usage();
-        needs.iter().map(|need| (need.host, self.next(need, &mut usage))).collect()
+    /// Counts a new certificate against the limits, unless one of them is reached.
+    fn charge(&self, need: &Need<'a>, buckets: &mut Buckets<'a>) -> Option<Next<'a>> {
+        let reached = self.limits(need.host).find_map(|limit| {
+            let from = buckets.get(&limit)?.open_from(limit, need.namespace, self.is_shared);
+            (self.now < from).then_some(Next::Limited(limit, from))
+        });
+        if reached.is_none() {
+            self.limits(need.host)
+                .for_each(|limit| buckets.entry(limit).or_default().take(limit, need.namespace, self.now));
+        }
+        reached
     }
 
-    fn next(&self, need: &Need<'a>, usage: &mut BTreeMap<Limit<'a>, Usage<'a>>) -> Next<'a> {
+    /// The next step of a host, regardless of the others.
+    fn next(&self, need: &Need<'a>) -> Next<'a> {
         let running = self.running(need.host).map(|(owner, _)| Next::Running(owner));
         if let Some(next) = running.or_else(|| self.obstacle(need, None)) {
             return next;
         }
-        let Some(challenge) = self.challenge(need.host) else { return Next::Unanswerable };
+        let Some(challenge) = self.challenge(need.host) else {
+            return self.awaits_address(need.host).map_or(Next::Unanswerable, Next::AwaitsAddress);
+        };
         let is_renewal = self.current(need).is_some();
-        if !is_renewal {
-            let reached = |limit: Limit<'a>| Some((limit, usage.get(&limit)?.full_until(limit, need.namespace)?));
-            if let Some((limit, until)) = self.limits(need.host).find_map(reached) {
-                return Next::Limited(limit, until);
-            }
-            self.limits(need.host).for_each(|limit| usage.entry(limit).or_default().add(need.namespace, self.now));
-        }
         // Any proxy answers the other challenges, but only the ordering machine changes DNS records.
         let mut able = self.ranking(need.host).into_iter();
         let by = able.find(|peer| challenge != ChallengeType::Dns || self.can_answer(peer, challenge));
         by.map_or(Next::Unanswerable, |by| Next::Order { by, challenge, is_renewal })
     }
-}
-
-/// What counts against one limit.
-#[derive(Debug, Default)]
-struct Usage<'a> {
-    total: usize,
-    by_namespace: BTreeMap<&'a str, usize>,
-    oldest: Option<u64>,
-}
-
-impl<'a> Usage<'a> {
-    fn add(&mut self, namespace: &'a str, at: u64) {
-        self.total += 1;
-        *self.by_namespace.entry(namespace).or_default() += 1;
-        self.oldest = Some(self.oldest.map_or(at, |oldest| oldest.min(at)));
-    }
-
-    /// If a namespace has no room, the time at which the oldest use ends. The last fifth of a limit is reserved for
-    /// namespaces that have used little of it.
-    fn full_until(&self, limit: Limit<'_>, namespace: &str) -> Option<u64> {
-        let (count, period_ms) = limit.size();
-        let is_modest = self.by_namespace.get(namespace).is_none_or(|own| *own < count / 25);
-        let allowed = if is_modest { count } else { count / 5 * 4 };
-        self.oldest.filter(|_| self.total >= allowed).map(|oldest| oldest + period_ms)
-    }
-}
-
-/// Approximates the domain that a host's owner has registered: its last two labels, or three below a suffix such as
-/// `co.uk`.
-fn registered_domain(host: &str) -> &str {
-    let labels: Vec<&str> = host.rsplit('.').collect();
-    let is_suffix = |second: &str| ["ac", "co", "com", "edu", "gov", "ne", "net", "or", "org"].contains(&second);
-    let count = if matches!(labels[..], [top, second, ..] if top.len() == 2 && is_suffix(second)) { 3 } else { 2 };
-    host.rmatch_indices('.').nth(count - 1).map_or(host, |(dot, _)| &host[dot + 1..])
 }
 
 #[cfg(test)]

@@ -8,8 +8,10 @@ use crate::base::ids::{PeerId, rendezvous};
 use crate::base::order::OrderBy;
 use crate::brain::Duty;
 use crate::model::certificate::{
-    AUTHORITY_PREFIX, ChallengeAnswer, ChallengeTypes, HOST_PREFIX, Order, Orders, is_private,
+    AUTHORITY_PREFIX, AcmePolicy, ChallengeAnswer, ChallengeType, ChallengeTypes, HOST_PREFIX, Inquiry, ORDER_PREFIX,
+    Order, Orders, Question, host_secret, is_private,
 };
+use crate::model::pool::sort_for_eviction;
 use crate::steward::certificates::{Next, Planner, WEEK};
 
 /// How long a peer with other members waits after its start, so that its ledger can catch up, in ms.
@@ -19,7 +21,8 @@ const DELAY_MS_MAX: u64 = 60_000;
 /// How long an order is announced before it is placed, in ms. Peers that disagree about the machines learn of each
 /// other's orders in that time.
 const ANNOUNCE_MS: u64 = 1_000;
-/// The number of certificates without a route that stay until they expire. Further ones go once they are a week old.
+/// The number of certificates without a route that stay until they expire. Further ones go once they are a week old,
+/// first those of the namespace with the most.
 const UNUSED_MAX: usize = 256;
 /// The maximum number of machines that are asked for the answer to an unknown challenge.
 const ASKED_MAX: usize = 4;
@@ -30,6 +33,9 @@ const ASKED_MAX: usize = 4;
 pub struct CertificateNeeds {
     /// The served hosts.
     pub hosts: BTreeMap<String, CertificateSource>,
+    /// The stored names of the secrets that may serve a host, best first. Without a usable one, the machine signs a
+    /// certificate itself.
+    pub choices: BTreeMap<String, Vec<String>>,
     /// The stored names of the secrets with certificates, each with its timestamp.
     pub secrets: BTreeMap<String, u64>,
     /// The name of the secret with the cluster's authority.
@@ -51,6 +57,11 @@ pub struct CertificateWork {
     pub running: Vec<String>,
     /// The hosts whose orders this machine can forget.
     pub forgotten: Vec<String>,
+    /// The questions to keep asking.
+    pub inquiries: Vec<Inquiry>,
+    pub policy: Option<AcmePolicy>,
+    /// By host, the users' secrets whose use is not recorded yet.
+    pub secrets_in_use: BTreeMap<String, String>,
     /// The secrets to remove.
     pub obsolete: Vec<String>,
     pub creates_authority: bool,
@@ -75,17 +86,21 @@ impl<'a> View<'a> {
 
     /// The certificates that the daemon must read or issue.
     pub fn certificate_needs(&self) -> CertificateNeeds {
+        let hosts = self.certified_hosts();
+        let choices = self.certificate_choices(&hosts);
         let hosts: BTreeMap<String, CertificateSource> =
-            self.certified_hosts().into_iter().map(|(name, host)| (name, host.source)).collect();
+            hosts.into_iter().map(|(name, host)| (name, host.source)).collect();
         let stored = &self.brain.index().secrets;
         let of_users = hosts.values().filter_map(|source| match source {
             CertificateSource::Secret(name) => stored.get(name),
             _ => None,
         });
-        let secrets = stored.with_prefix(HOST_PREFIX).chain(of_users);
+        let chosen = choices.values().flatten().filter_map(|name| stored.get(name));
+        let secrets = stored.with_prefix(HOST_PREFIX).chain(of_users).chain(chosen);
         CertificateNeeds {
             secrets: secrets.map(|secret| (secret.name.clone(), secret.at)).collect(),
             hosts,
+            choices,
             authority: self.authority().map(String::from),
             answers: self.brain.index().certificates.orders.iter().filter_map(|one| self.answer_of(one)).collect(),
             now: self.cluster_time(),
@@ -127,9 +142,11 @@ impl<'a> View<'a> {
     pub fn may_place(&self, order: &Order) -> bool {
         let hosts = self.certified_hosts();
         let Some(planner) = self.planner().filter(|planner| *planner.policy == order.policy) else { return false };
-        let host = hosts.get(&order.host).filter(|host| host.source == CertificateSource::Acme);
+        if order.challenge != ChallengeType::Dns && planner.awaits_address(&order.host).is_some() {
+            return false;
+        }
         let own = planner.running(&order.host).filter(|(owner, _)| *owner == self.brain.me());
-        let need = host.and_then(|host| self.need(&order.host, host));
+        let need = self.need(&order.host, &hosts).filter(|need| need.version == order.replaces);
         need.zip(own).is_some_and(|(need, (_, own))| planner.obstacle(&need, Some(own.began_at)).is_none())
     }
 
@@ -137,7 +154,9 @@ impl<'a> View<'a> {
     pub fn certificate_work(&self, types: &ChallengeTypes) -> CertificateWork {
         let (index, me, hosts) = (self.brain.index(), self.brain.me(), self.certified_hosts());
         let own = || index.certificates.orders.iter().filter(move |((_, owner), _)| *owner == me);
-        let (planner, has_secrets) = (self.planner(), index.secrets.with_prefix(HOST_PREFIX).next().is_some());
+        let planner = self.planner();
+        let has_secrets =
+            index.secrets.with_prefix(HOST_PREFIX).chain(index.secrets.with_prefix(ORDER_PREFIX)).next().is_some();
         let has_others = self.brain.members().known_count() > 1;
         let mut work = CertificateWork {
             announce_ms: if has_others { self.brain.env.wait_for_all_ms(ANNOUNCE_MS, 8) } else { 0 },
@@ -153,39 +172,106 @@ impl<'a> View<'a> {
             work.delay_ms = work.delay_ms.map(|_| start_ms - age_ms);
             return work;
         }
-        planner.iter().for_each(|planner| self.add_orders(&mut work, planner, &hosts));
+        let needs_keeper = !hosts.is_empty() || has_secrets || self.authority().is_some();
+        let is_keeper = needs_keeper && self.brain.env.acts_as(Some(self.certificate_keeper()), self.now.ms);
+        if let Some(planner) = &planner {
+            let plan = self.order_plan(planner, &hosts);
+            self.add_orders(&mut work, planner, &plan, &hosts);
+            if is_keeper {
+                work.inquiries =
+                    plan.iter().filter_map(|(host, next)| self.inquiry(planner, host, *next, &hosts)).collect();
+                work.policy = Some(planner.policy.clone());
+            }
+        }
         let now = self.cluster_time();
         for ((host, _), orders) in own().filter(|(_, orders)| orders.running.is_none()) {
             // The last success tells the renewal which challenge works.
-            let last = planner.as_ref().filter(|_| hosts.contains_key(host)).and_then(|one| one.last_success(host));
-            if last.is_none_or(|(owner, _)| owner != me) && orders.begun.iter().all(|at| now.abs_diff(*at) > WEEK) {
+            let last = planner.as_ref().and_then(|planner| planner.last_success(host));
+            let is_needed = last.is_some_and(|(owner, _)| owner == me)
+                || orders.look.is_some()
+                || orders.advice.is_some()
+                || orders.secret.is_some();
+            let is_forced =
+                orders.forced.is_some_and(|at| index.secrets.get(&host_secret(host)).is_some_and(|one| one.at == at));
+            let mut times = orders.begun.iter().chain(orders.failure.iter().map(|failure| &failure.ended_at));
+            let is_kept =
+                is_needed && hosts.contains_key(host) || is_forced || times.any(|at| now.abs_diff(*at) <= WEEK);
+            if !is_kept {
                 work.forgotten.push(host.clone());
             }
         }
-        let needs_authority = hosts.values().any(|host| host.source == CertificateSource::Authority);
-        let needs_keeper = needs_authority || has_secrets || self.authority().is_some();
-        if needs_keeper && self.brain.env.acts_as(Some(self.certificate_keeper()), self.now.ms) {
+        if is_keeper {
+            let needs_authority = hosts.values().any(|host| host.source == CertificateSource::Authority);
             work.creates_authority = needs_authority && self.authority().is_none();
             work.obsolete = self.obsolete_certificates(&hosts);
+            work.secrets_in_use = hosts.iter().filter_map(|(name, host)| self.unrecorded_secret(name, host)).collect();
         }
         work
     }
 
-    fn add_orders(&self, work: &mut CertificateWork, planner: &Planner<'a>, hosts: &BTreeMap<String, Host<'a>>) {
-        for (host, next) in self.order_plan(planner, hosts) {
-            match next {
+    /// The namespace whose latest order is the oldest comes first, and so do its renewals.
+    fn add_orders<'n>(
+        &self,
+        work: &mut CertificateWork,
+        planner: &Planner<'n>,
+        plan: &BTreeMap<&'n str, Next<'n>>,
+        hosts: &'n BTreeMap<String, Host<'a>>,
+    ) {
+        for (host, next) in plan {
+            match *next {
                 Next::Order { by, challenge, is_renewal } if self.brain.env.acts_as(Some(by), self.now.ms) => {
-                    let (app, policy) = (hosts[host].app, planner.policy.clone());
-                    let (host, namespace, app) = (host.into(), app.namespace.clone(), app.name.clone());
-                    work.orders.push(build!(Order { host, challenge, policy, namespace, app, is_renewal }));
+                    let Some(need) = self.need(host, hosts) else { continue };
+                    work.orders.push(build!(Order {
+                        host: need.host.into(),
+                        challenge,
+                        policy: planner.policy.clone(),
+                        namespace: need.namespace.into(),
+                        app: hosts[need.host].app.name.clone(),
+                        is_renewal,
+                        replaces: need.version,
+                        is_forced: planner.is_forced(&need),
+                    }));
                 }
-                Next::Renew(at) | Next::Retry(at) | Next::Limited(_, at) => {
+                Next::Renew(at) | Next::Retry(at) | Next::Limited(_, at) | Next::AwaitsAddress(at) => {
                     work.delay_ms = work.delay_ms.min(Some(at.saturating_sub(planner.now)));
                 }
                 _ => {}
             }
         }
-        work.orders.order_by_key(|order| !order.is_renewal);
+        let mut latest: BTreeMap<&str, u64> = BTreeMap::new();
+        for orders in planner.all.orders.values() {
+            let at = latest.entry(&orders.namespace).or_default();
+            let times = orders.begun.iter().chain(orders.failure.iter().map(|failure| &failure.began_at));
+            *at = times.copied().fold(*at, u64::max);
+        }
+        work.orders.order_by_key(|order| (latest.get(order.namespace.as_str()).copied(), !order.is_renewal));
+    }
+
+    /// What could bring a host's next order forward.
+    fn inquiry<'n>(
+        &self,
+        planner: &Planner<'n>,
+        host: &'n str,
+        next: Next<'n>,
+        hosts: &BTreeMap<String, Host<'a>>,
+    ) -> Option<Inquiry> {
+        let has_failed = || planner.last_failure(host).is_some_and(|(_, failure)| failure.is_challenge);
+        let question = match next {
+            Next::AwaitsAddress(_) => Question::Addresses,
+            Next::Retry(_) if !host.starts_with("*.") && has_failed() => Question::Addresses,
+            Next::Renew(_) => {
+                Question::RenewalWindow { certificate: self.brain.index().secrets.get(&host_secret(host))?.at }
+            }
+            _ => return None,
+        };
+        Some(Inquiry::new(host.into(), hosts[host].app.namespace.clone(), question, planner.version()?))
+    }
+
+    /// The host with its route's secret, if that has a valid certificate and the records name another one.
+    fn unrecorded_secret(&self, name: &str, host: &Host<'a>) -> Option<(String, String)> {
+        let CertificateSource::Secret(secret) = &host.source else { return None };
+        let is_new = self.latest_secret(name).as_ref() != Some(secret) && self.valid_for(name, secret).is_some();
+        is_new.then(|| (name.into(), secret.clone()))
     }
 
     /// The authorities that have lost, and the certificates that no route is likely to need again. A route that is
@@ -199,12 +285,15 @@ impl<'a> View<'a> {
         };
         let mut unused: Vec<_> = secrets.with_prefix(HOST_PREFIX).filter(|secret| !is_used(&secret.name)).collect();
         unused.order_by_key(|secret| secret.at);
+        sort_for_eviction(&mut unused, |secret| self.owner_of(&secret.name, hosts));
         let surplus = unused.len().saturating_sub(UNUSED_MAX);
         let old = unused.into_iter().enumerate().filter(|(place, secret)| {
             self.inspected(&secret.name).is_some_and(|held| !held.as_ref().is_ok_and(|held| now < held.not_after))
                 || *place < surplus && now.saturating_sub(secret.at) > WEEK
         });
         let lost = secrets.with_prefix(AUTHORITY_PREFIX).filter(|secret| Some(secret.name.as_str()) != authority);
-        old.map(|(_, secret)| secret).chain(lost).map(|secret| secret.name.clone()).collect()
+        // An authority keeps an order for a week.
+        let unfinished = secrets.with_prefix(ORDER_PREFIX).filter(|secret| now.saturating_sub(secret.at) > WEEK);
+        old.map(|(_, secret)| secret).chain(lost).chain(unfinished).map(|secret| secret.name.clone()).collect()
     }
 }

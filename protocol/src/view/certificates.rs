@@ -1,6 +1,6 @@
 //! The certificate of each routed host: where it comes from, and what users are told about it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{FOR_ADMINS, Reach, Trouble, View};
 use crate::api::{AcmeStatus, RouteCertificate, listed};
@@ -8,10 +8,12 @@ use crate::base::ids::AppId;
 use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::resources;
-use crate::model::certificate::{CertificateFacts, ChallengeType, host_secret, is_private};
+use crate::model::certificate::{CertificateFacts, ChallengeType, HOST_PREFIX, host_secret, is_private, local_domain};
 use crate::model::format::time;
 use crate::model::namespace::unqualify;
-use crate::steward::certificates::{Limit, Need, Next, Planner};
+use crate::model::route_names;
+use crate::steward::certificates::{Limit, Need, Next, Planner, Stored, Wildcard};
+use crate::wire::PROTOCOL_TRUST;
 
 /// The maximum number of warnings about certificates in the cluster's status.
 const WARNINGS_MAX: usize = 5;
@@ -83,17 +85,71 @@ impl<'a> View<'a> {
         (self.brain.index().secrets.get(secret)?.at == *version).then_some(result)
     }
 
-    /// The host as the planner sees it, or `None` until the daemon has read its stored certificate.
-    pub(super) fn need<'n>(&self, name: &'n str, host: &Host<'a>) -> Option<Need<'n>>
+    fn facts(&self, secret: &str) -> Option<&'a CertificateFacts> {
+        self.inspected(secret)?.as_ref().ok()
+    }
+
+    /// The certificate in a secret, if it is valid for a host now.
+    pub(super) fn valid_for(&self, host: &str, secret: &str) -> Option<&'a CertificateFacts> {
+        let now = self.cluster_time();
+        self.facts(secret).filter(|held| held.covers(host) && (held.not_before..held.not_after).contains(&now))
+    }
+
+    /// The host as the planner sees it, or `None` until the daemon has read its stored certificates.
+    pub(super) fn need<'n>(&self, name: &'n str, hosts: &'n BTreeMap<String, Host<'a>>) -> Option<Need<'n>>
     where
         'a: 'n,
     {
-        let secret = host_secret(name);
-        let held = match self.brain.index().secrets.get(&secret) {
-            Some(_) => self.inspected(&secret)?.as_ref().ok(),
+        let host = hosts.get(name).filter(|host| host.source == CertificateSource::Acme)?;
+        let read = |secret: &str| match self.brain.index().secrets.get(secret) {
+            Some(stored) => Some((self.inspected(secret)?.as_ref().ok(), stored.at)),
+            None => Some((None, 0)),
+        };
+        let (held, version) = read(&host_secret(name))?;
+        // An older peer serves a host only with a certificate of its own.
+        let over = Self::wildcard_over(name, host, hosts);
+        let wildcard = match over.filter(|_| self.brain.state().older_than(PROTOCOL_TRUST).is_empty()) {
+            Some((host, secret)) => {
+                Some(Wildcard { host, held: read(&secret)?.0, is_ordered: secret.starts_with(HOST_PREFIX) })
+            }
             None => None,
         };
-        Some(Need { host: name, namespace: &host.app.namespace, held })
+        Some(Need { host: name, namespace: &host.app.namespace, held, version, wildcard })
+    }
+
+    /// The namespace against whose share the ordered certificate in a secret counts.
+    pub(super) fn owner_of(&self, secret: &str, hosts: &BTreeMap<String, Host<'a>>) -> &'a str {
+        let routed = secret.strip_prefix(HOST_PREFIX).and_then(|host| hosts.get(host));
+        let routed = routed.map(|host| host.app.namespace.as_str());
+        routed.or_else(|| self.facts(secret)?.namespace.as_deref()).unwrap_or_default()
+    }
+
+    /// The hosts whose ordered certificates serve `names` in the view's namespace, or all its hosts if there are no names.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message if a name has no such certificate.
+    pub fn ordered_hosts(&self, names: &[String]) -> Result<Vec<String>, String> {
+        let mut hosts = self.certified_hosts();
+        hosts.retain(|_, host| host.app.namespace == self.namespace);
+        let is_ordered = |name: &str| {
+            hosts[name].source == CertificateSource::Acme
+                && self.brain.index().secrets.get(&host_secret(name)).is_some()
+        };
+        if names.is_empty() {
+            return Ok(hosts.keys().filter(|name| is_ordered(name)).cloned().collect());
+        }
+        let mut found = BTreeSet::new();
+        for name in names {
+            let name = route_names::host(name)?;
+            let host =
+                hosts.get(&name).ok_or_else(|| format!("namespace {} serves no route for {name}", self.namespace))?;
+            let wildcard = Self::wildcard_over(&name, host, &hosts).filter(|_| host.source == CertificateSource::Acme);
+            let serving =
+                [name.as_str()].into_iter().chain(wildcard.map(|(wildcard, _)| wildcard)).find(|one| is_ordered(one));
+            found.insert(serving.ok_or_else(|| format!("{name} has no certificate from ACME"))?.to_owned());
+        }
+        Ok(found.into_iter().collect())
     }
 
     pub(super) fn planner(&self) -> Option<Planner<'a>> {
@@ -106,8 +162,16 @@ impl<'a> View<'a> {
         planner: &Planner<'n>,
         hosts: &'n BTreeMap<String, Host<'a>>,
     ) -> BTreeMap<&'n str, Next<'n>> {
-        let ordered = hosts.iter().filter(|(_, host)| host.source == CertificateSource::Acme && self.serves_https());
-        planner.plan(ordered.filter_map(|(name, host)| self.need(name, host)).collect())
+        if !self.serves_https() {
+            return BTreeMap::new();
+        }
+        let mut stored: BTreeMap<&str, Stored> = BTreeMap::new();
+        for secret in self.brain.index().secrets.with_prefix(HOST_PREFIX) {
+            let of_owner = stored.entry(self.owner_of(&secret.name, hosts)).or_default();
+            of_owner.count += 1;
+            of_owner.bytes += secret.sealed.as_ref().map_or(0, Vec::len);
+        }
+        planner.plan(hosts.keys().filter_map(|name| self.need(name, hosts)).collect(), &stored)
     }
 
     /// False if all machines have `--https none`, as behind a load balancer that has the certificates.
@@ -181,20 +245,29 @@ impl<'a> View<'a> {
         }
         let (planner, serves_https) = (self.planner(), self.serves_https());
         let plan = planner.as_ref().map(|planner| self.order_plan(planner, &hosts)).unwrap_or_default();
+        let choices = self.certificate_choices(&hosts);
         let report = |(name, host): (&String, &Host<'a>)| {
             let (source, held, problem) = match &host.source {
+                source if !choices.contains_key(name) => {
+                    let text = "the namespace has used its share of the proxy's memory for certificates, so clients get \
+                                a self-signed one; use smaller secrets or fewer hosts";
+                    let source = if *source == CertificateSource::Acme { "acme" } else { "secret" };
+                    (source, None, Some(Problem::Warning(text.into())))
+                }
                 CertificateSource::Secret(secret) => {
                     let held = self.inspected(secret).and_then(|result| result.as_ref().ok());
                     ("secret", held.filter(|held| held.covers(name)), self.secret_problem(name, secret))
                 }
                 CertificateSource::Authority => ("cluster", None, self.authority_problem(name)),
                 CertificateSource::Acme => {
-                    let held = self.need(name, host).and_then(|need| need.held);
+                    let serving = choices[name].iter().find_map(|secret| self.valid_for(name, secret));
+                    let held = serving.or_else(|| self.facts(&host_secret(name)));
                     let problem = match &planner {
                         Some(planner) => self.order_problem(planner, name, plan.get(name.as_str()).copied()),
-                        None => self.disabled_problem(host, held),
+                        None => self.disabled_problem(name, host, held),
                     };
-                    ("acme", held, problem.map(|problem| self.with_expiry(problem, held)))
+                    let source = if held.is_some_and(|held| held.directory.is_none()) { "secret" } else { "acme" };
+                    (source, held, problem.map(|problem| self.with_expiry(problem, held)))
                 }
             };
             let (expires, problem) = (held.map(|held| held.not_after), problem.filter(|_| serves_https));
@@ -226,12 +299,14 @@ impl<'a> View<'a> {
         }
     }
 
-    fn disabled_problem(&self, host: &Host<'_>, held: Option<&CertificateFacts>) -> Option<Problem> {
-        let text = format!(
-            "ACME is off, so {}; run `rialto route acme --directory letsencrypt --contact MAIL --agree-terms`\
-             {FOR_ADMINS}, or give the route a `certificate`",
-            if held.is_some() { "it will not be renewed" } else { "clients get a self-signed one" }
-        );
+    fn disabled_problem(&self, name: &str, host: &Host<'_>, held: Option<&CertificateFacts>) -> Option<Problem> {
+        let text = local_domain(name).map(local_advice).unwrap_or_else(|| {
+            format!(
+                "ACME is off, so {}; run `rialto route acme --directory letsencrypt --contact MAIL --agree-terms`\
+                 {FOR_ADMINS}, or give the route a `certificate`",
+                if held.is_some() { "it will not be renewed" } else { "clients get a self-signed one" }
+            )
+        });
         let is_urgent = held.map_or(!host.is_plain, |held| held.last_part(3) <= self.cluster_time());
         Some(if is_urgent { Problem::Warning(text) } else { Problem::Note(text) })
     }
@@ -240,7 +315,13 @@ impl<'a> View<'a> {
         let wait = |until: u64| time(until.saturating_sub(planner.now));
         let (step, is_stuck) = match next {
             None => return Some(Problem::Note("this machine has not read it yet".into())),
-            Some(Next::Renew(_)) => return None,
+            Some(Next::Renew(_) | Next::Covered) => return None,
+            Some(Next::Local(domain)) => return Some(Problem::Warning(local_advice(domain))),
+            Some(Next::AwaitsWildcard(wildcard)) => (format!("it waits for the certificate for {wildcard}"), false),
+            Some(Next::AwaitsAddress(until)) => {
+                (format!("DNS has no address for the host; the order waits for one, at most {}", wait(until)), true)
+            }
+            Some(Next::Full) => ("the namespace has used its share of the stored certificates".into(), true),
             Some(Next::Running(by)) => (format!("{} is ordering it", self.name_of(&by)), false),
             Some(Next::Order { by, .. }) => (format!("{} will order it", self.name_of(&by)), false),
             Some(Next::Retry(at)) => (format!("the next order is in {}", wait(at)), true),
@@ -259,7 +340,15 @@ impl<'a> View<'a> {
         };
         Some(match planner.last_failure(host) {
             Some((by, failure)) => {
-                Problem::Warning(format!("the order on {} failed: {}; {step}", self.name_of(&by), failure.message))
+                let mut text = format!("the order on {} failed: {}; {step}", self.name_of(&by), failure.message);
+                if let Some(look) = planner.look(host).filter(|look| failure.is_challenge && !look.addresses.is_empty())
+                {
+                    text += &format!("; DNS leads to {}", listed(look.addresses.iter().map(ToString::to_string)));
+                }
+                if !failure.earlier.is_empty() {
+                    text += &format!("; before that, {}", failure.earlier);
+                }
+                Problem::Warning(text)
             }
             None if is_stuck => Problem::Warning(step),
             None => Problem::Note(step),
@@ -281,4 +370,11 @@ impl<'a> View<'a> {
         let verb = if held.not_after <= self.cluster_time() { "expired" } else { "expires" };
         format!("{verb} at {}", rfc3339(held.not_after))
     }
+}
+
+fn local_advice(domain: &str) -> String {
+    format!(
+        "no public authority signs names in .{domain}; use a name in .internal, a private ACME directory with --root, or \
+         give the route a `certificate`"
+    )
 }

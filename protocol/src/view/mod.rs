@@ -10,6 +10,7 @@ mod auto_resources;
 mod autoscale;
 mod awaited;
 mod budgets;
+mod certificate_choice;
 mod certificate_work;
 mod certificates;
 mod cluster_backups;

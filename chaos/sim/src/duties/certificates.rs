@@ -1,13 +1,15 @@
 //! The daemons' work on the certificates of routes, and the ACME directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::ops::Range;
 
 use rialto_protocol::base::ids::KeyId;
 use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::certificate::{
-    AcmePolicy, CertificateChange, CertificateFacts, ChallengeType, Inspection, Order, OrderEnd, authority_secret,
-    host_secret,
+    AcmePolicy, CertificateChange, CertificateFacts, ChallengeType, Inquiry, Inspection, Order, OrderEnd, Question,
+    authority_secret, host_secret,
 };
 use rialto_protocol::model::secret::Secret;
 use rialto_protocol::view::View;
@@ -27,6 +29,8 @@ pub(super) const DOMAINS: [&str; 2] = ["example.com", "internal"];
 const ORDER_MS: u64 = 2_000;
 /// The lifetime of the workload's certificates, in ms. Many renewals fall into the faults.
 const SHORT_LIFETIME_MS: u64 = 90_000;
+/// How often a daemon repeats an inquiry, in ms.
+const INQUIRY_MS: u64 = 5_000;
 /// The most apps with routes that the workload deploys during the faults.
 const APPS_MAX: usize = 4;
 /// The app that is deployed after the faults.
@@ -56,6 +60,7 @@ pub struct Placed {
 struct Daemon {
     announced: Option<Announced>,
     inspections: Option<BTreeMap<String, Inspection>>,
+    inquires_at_ms: u64,
 }
 
 /// The driver of certificates.
@@ -65,6 +70,12 @@ pub struct Certificates {
     pub placed: Vec<Placed>,
     /// The directory's response, if it issues nothing.
     pub failure: Option<OrderEnd>,
+    /// What DNS gives for every host. `None` is no answer.
+    pub addresses: Option<BTreeSet<IpAddr>>,
+    /// The directory's renewal window for every certificate that it has issued before this wall time.
+    pub advice: Option<(u64, Range<u64>)>,
+    /// The wall time until which each secret of a user is valid for the host of the same name.
+    pub users_expiry: u64,
     lifetime_ms: u64,
     daemons: Daemons<Daemon>,
     /// The apps that the workload has deployed, and the secrets of all authorities that were ever created.
@@ -81,12 +92,18 @@ pub fn enable(world: &mut World, at: usize) {
     change(world, at, CertificateChange::Set { user: "ada".into(), policy });
 }
 
+/// Has a machine replace the ordered certificates of the default namespace.
+pub fn renew(world: &mut World, at: usize) {
+    let Some(Ok(hosts)) = look(world, at).map(|view| view.ordered_hosts(&[])) else { return };
+    change(world, at, CertificateChange::Renew { user: "ada".into(), namespace: "default".into(), hosts });
+}
+
 fn change(world: &mut World, at: usize, change: CertificateChange) {
     world.submit(at, IGNORED, ClientRequest::Certificates(change));
 }
 
 /// Stores a secret whose value is the time of its creation, or removes it.
-fn store(world: &mut World, at: usize, name: String, is_set: bool) {
+pub fn store(world: &mut World, at: usize, name: String, is_set: bool) {
     let sealed = is_set.then(|| world.wall_ms().to_le_bytes().to_vec());
     let secret = Secret { name, at: 0, key: KeyId([1; 16]), sealed };
     world.ask(at, IGNORED, Request::Secret { secret, anew: false });
@@ -129,15 +146,34 @@ impl Certificates {
         let order = announced.order.clone();
         performs(world, at, CERTIFICATES, &format!("announces an order for {}", order.host));
         self.daemons.of(world, at).announced = Some(announced);
-        change(world, at, CertificateChange::Begin(order));
+        change(world, at, CertificateChange::Begin(order.clone()));
+        self.look_up(world, at, order.host);
+    }
+
+    fn look_up(&self, world: &mut World, at: usize, host: String) {
+        if let Some(addresses) = self.addresses.clone() {
+            change(world, at, CertificateChange::Looked { host, addresses });
+        }
+    }
+
+    fn inquire(&self, world: &mut World, at: usize, Inquiry { host, question, .. }: Inquiry) {
+        let Question::RenewalWindow { certificate } = question else { return self.look_up(world, at, host) };
+        let issued = look(world, at).and_then(|view| issued_at(&view, &host_secret(&host)));
+        if let Some((_, window)) = self.advice.clone().filter(|(before, _)| issued.is_some_and(|at| at < *before)) {
+            change(world, at, CertificateChange::Advised { host, certificate, window });
+        }
     }
 
     fn inspect(&mut self, world: &mut World, at: usize) {
         let Some(view) = look(world, at) else { return };
         let inspect = |(name, version): (String, u64)| {
             let issued = issued_at(&view, &name)?;
-            let hosts = vec![name.strip_prefix(&host_secret(""))?.into()];
-            let facts = CertificateFacts::new(hosts, issued, issued + self.lifetime_ms, Some(DIRECTORY.into()));
+            let facts = match name.strip_prefix(&host_secret("")) {
+                Some(host) => {
+                    CertificateFacts::new(vec![host.into()], issued, issued + self.lifetime_ms, Some(DIRECTORY.into()))
+                }
+                None => CertificateFacts::new(vec![name.clone()], issued, self.users_expiry, None),
+            };
             Some((name, (version, Ok(facts))))
         };
         let all: BTreeMap<String, Inspection> =
@@ -153,6 +189,13 @@ impl Certificates {
         let Some(mut work) = look(world, at).map(|view| view.certificate_work(&types)) else { return };
         if work.publishes_types {
             change(world, at, CertificateChange::CanAnswer(types));
+        }
+        if !work.secrets_in_use.is_empty() {
+            change(world, at, CertificateChange::InUse(work.secrets_in_use));
+        }
+        if self.daemons.of(world, at).inquires_at_ms <= now {
+            self.daemons.of(world, at).inquires_at_ms = now + INQUIRY_MS;
+            work.inquiries.into_iter().for_each(|inquiry| self.inquire(world, at, inquiry));
         }
         for name in work.obsolete {
             performs(world, at, CERTIFICATES, &format!("removes {name}"));
@@ -231,6 +274,15 @@ impl Part for Certificates {
     fn disturb(&mut self, world: &mut World, at: usize, rng: &mut SimRng) {
         if self.apps.len() < APPS_MAX && rng.chance(0.06) {
             self.add_app(world, at, format!("site-{}", self.apps.len()));
+        }
+        if rng.chance(0.02) {
+            renew(world, at);
+        }
+        if rng.chance(0.02) {
+            self.advice = Some((world.wall_ms(), 0..1));
+        }
+        if rng.chance(0.05) {
+            self.addresses = Some([IpAddr::from([192, 0, 2, u8::from(rng.chance(0.5))])].into());
         }
     }
 

@@ -1,8 +1,8 @@
 //! Tests which peers order the certificates of routes, and when.
 
 use rialto_protocol::compose;
-use rialto_protocol::model::certificate::OrderEnd;
-use rialto_sim::duties::certificates::{Certificates, DIRECTORY, enable};
+use rialto_protocol::model::certificate::{OrderEnd, host_secret};
+use rialto_sim::duties::certificates::{Certificates, DIRECTORY, enable, renew, store};
 use rialto_sim::test_cluster::TestCluster;
 
 const HOST: &str = "shop.example.com";
@@ -29,7 +29,13 @@ impl Play {
 
     fn deploy(&mut self, host: &str) {
         let routes = if host.is_empty() { String::new() } else { format!("{{host: {host}, port: 80}}") };
-        let text = format!("services: {{web: {{image: host, command: [forever], x-rialto: {{routes: [{routes}]}}}}}}");
+        self.deploy_routes(&routes);
+    }
+
+    /// A route may name the secret [`HOST`].
+    fn deploy_routes(&mut self, routes: &str) {
+        let web = format!("{{image: host, command: [forever], x-rialto: {{routes: [{routes}]}}}}");
+        let text = format!("services: {{web: {web}}}\nsecrets: {{{HOST}: {{external: true}}}}");
         let web = compose::parse(&text, "f").unwrap().spec.services["web"].clone();
         self.cluster.deploy("shop", vec![("web", web)]);
         self.cluster.run(2_000);
@@ -206,4 +212,79 @@ fn of_two_authorities_from_a_partition_the_older_stays() {
     for at in 0..3 {
         assert_eq!((authority(&play, at), play.cluster.view(at).secret_versions().len()), (older.clone(), 1));
     }
+}
+
+#[test]
+fn no_validation_is_spent_until_dns_has_an_address_and_a_new_address_is_tried_at_once() {
+    let mut play = Play::with_route(13, 3);
+    play.driver.addresses = Some([].into());
+    play.run(MINUTE);
+    assert!(play.driver.placed.is_empty() && play.warnings(1).contains("no address"), "{}", play.warnings(1));
+
+    play.driver.addresses = Some([[192, 0, 2, 1].into()].into());
+    for cause in ["wrong page", "no handshake", "wrong page"] {
+        play.driver.failure = Some(OrderEnd::ChallengeFailed(cause.into()));
+        play.next_order(30_000);
+        play.run(3_000);
+    }
+    play.run(3 * MINUTE);
+    let warning = play.warnings(2);
+    assert!(warning.contains("DNS leads to 192.0.2.1; before that, no handshake"), "{warning}");
+    (play.driver.addresses, play.driver.failure) = (Some([[192, 0, 2, 2].into()].into()), None);
+    play.run(15_000);
+    assert_eq!(play.driver.placed.len(), 4);
+    play.expiry();
+}
+
+#[test]
+fn a_user_and_the_authority_each_cause_one_renewal() {
+    let mut play = Play::with_route(14, 3);
+    play.run(15_000);
+    let first = play.expiry();
+    play.driver.advice = Some((play.cluster.world.wall_ms(), 0..1));
+    play.run(20_000);
+    let second = play.expiry();
+    (0..3).for_each(|at| renew(&mut play.cluster.world, at));
+    play.run(20_000);
+    assert!(play.driver.placed.len() == 3 && first < second && second < play.expiry(), "{:?}", play.driver.placed);
+    let view = play.cluster.view(0);
+    assert_eq!(view.ordered_hosts(&["Shop.Example.com.".into()]).unwrap(), [HOST]);
+    assert!(view.in_namespace("other").ordered_hosts(&[HOST.into()]).is_err());
+}
+
+#[test]
+fn a_users_certificate_serves_on_every_machine_until_its_successor_exists() {
+    let mut play = Play::new(15, 3);
+    play.driver.users_expiry = play.cluster.world.wall_ms() + 100 * LIFETIME_MS;
+    play.driver.failure = Some(OrderEnd::Failed("down for maintenance".into()));
+    store(&mut play.cluster.world, 0, HOST.into(), true);
+    play.deploy_routes(&format!("{{host: {HOST}, port: 80, certificate: {HOST}}}"));
+    play.enable();
+    play.run(5_000);
+    play.deploy(HOST);
+    for at in 0..3 {
+        play.kill(at);
+        play.cluster.world.start(at);
+        play.run(5_000);
+        assert_eq!(play.cluster.view(at).certificate_needs().choices[HOST], [HOST]);
+        assert_eq!(play.cluster.view(at).route_certificates()[HOST].source, "secret");
+    }
+    play.driver.failure = None;
+    play.enable();
+    play.run(15_000);
+    assert_eq!(play.cluster.view(0).certificate_needs().choices[HOST][0], host_secret(HOST));
+    assert_eq!(play.cluster.view(0).route_certificates()[HOST].source, "acme");
+}
+
+#[test]
+fn a_wildcard_of_the_namespace_spares_a_name_its_order() {
+    let mut play = Play::new(16, 3);
+    store(&mut play.cluster.world, 0, host_secret("*.example.com"), true);
+    play.deploy_routes(&format!("{{host: {HOST}, port: 80}}, {{host: '*.example.com', port: 80}}"));
+    play.enable();
+    play.run(20_000);
+    play.expiry();
+    let view = play.cluster.view(1);
+    assert!(play.driver.placed.is_empty() && view.certificate_needs().choices[HOST] == [host_secret("*.example.com")]);
+    assert_eq!(view.ordered_hosts(&[HOST.into()]).unwrap(), ["*.example.com"]);
 }

@@ -1,4 +1,4 @@
-//! Certificates from Pebble: the three challenges, the death of the ordering peer, and renewal without a quorum.
+//! Certificates from Pebble: the three challenges, the death of the ordering peer, late DNS records, and renewals.
 
 use std::time::{Duration, Instant};
 
@@ -78,6 +78,36 @@ fn the_only_machine_with_a_dns_command_orders_a_wildcard() {
     assert_eq!((pebble.orders(), pebble.validated_ports()), (1, vec![]));
     let calls = std::fs::read_to_string(format!("{command}.calls")).unwrap();
     assert_eq!(calls, "present _acme-challenge.example.com.\ncleanup _acme-challenge.example.com.\n");
+}
+
+#[test]
+fn an_order_waits_for_dns_and_a_user_replaces_the_certificate() {
+    if !require_lab() {
+        return;
+    }
+    let mut lab = Lab::new(2).unwrap();
+    let Some(pebble) = Pebble::start(&lab, 1, LIFETIME) else { return };
+    lab.set_flags(&["--acme-dns-check", &pebble.dns().to_string()]);
+    lab.found_with(1).unwrap();
+    let machine = lab.machine(0);
+    let until_shown = |command: &[&str], text: &str, count: usize| {
+        let probe = || {
+            let shown = machine.done(command).map_err(|error| error.to_string())?.stdout;
+            if shown.matches(text).count() == count { Ok(()) } else { Err(shown) }
+        };
+        until(text, 2 * TIMEOUT, probe).unwrap();
+    };
+    pebble.resolve_to("");
+    pebble.enable(machine);
+    deploy_route(&lab, "shop.example.com");
+    until_shown(&["status"], "DNS has no address", 1);
+    assert_eq!(pebble.orders(), 0);
+
+    pebble.resolve_to(&machine.address().to_string());
+    until_served(&lab, &pebble, [0], SHOP);
+    machine.done(&["route", "renew", "shop.example.com"]).unwrap();
+    until_shown(&["events"], "obtained a certificate", 2);
+    assert_eq!(pebble.orders(), 2);
 }
 
 #[test]

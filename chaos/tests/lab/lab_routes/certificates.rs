@@ -63,6 +63,14 @@ fn private_names_and_a_users_certificate_are_served_and_restored() {
     wait_for_warning(lab.machine(1), "the certificate for new.example.com: ACME is off");
     assert!(!lab.machine(1).done(&["secret", "ls"]).unwrap().stdout.contains('@'));
 
+    let broken = lab.folder().join("broken.yaml").to_string_lossy().into_owned();
+    let web =
+        "{image: host, command: [sleep, '1'], x-rialto: {routes: [{host: a.example.com, port: 80, certificate: tls}]}}";
+    fs::write(&broken, format!("name: broken\nservices: {{web: {web}}}\nsecrets: {{tls: {{file: chain.pem}}}}"))
+        .unwrap();
+    let refusal = run_within(&mut lab.machine(0).cli_command(&["deploy", "-f", &broken]), TIMEOUT).unwrap().stderr;
+    assert!(refusal.contains("unusable as a route's certificate: it has 0 private keys"), "{refusal}");
+
     // A wrong value is reported and displaces nothing. A right one needs no deploy.
     set_certificate(&lab, "other.example.com");
     wait_for_warning(lab.machine(1), "secret tls is only for other.example.com");

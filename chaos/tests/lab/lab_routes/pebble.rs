@@ -122,6 +122,13 @@ impl Pebble {
         (self.address, 8053).into()
     }
 
+    /// Gives every name this address, or none if it is empty.
+    pub fn resolve_to(&self, address: &str) {
+        let url = format!("http://{}:8055/set-default-ipv4", self.address);
+        let reply = self.client.send(self.address, &url, &["-d", &json!({"ip": address}).to_string()]).unwrap();
+        assert_eq!(reply.status, 200);
+    }
+
     /// Writes a DNS command that changes the records of Pebble's DNS server. It logs its calls in `COMMAND.calls`.
     pub fn dns_command(&self) -> String {
         let script = format!(

@@ -1,20 +1,22 @@
-//! `rialto route acme`, `rialto route root`, and the notes of a deploy about certificates.
+//! `rialto route acme`, `rialto route renew`, `rialto route root`, and the notes of a deploy about certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_client::{Client, Error};
-use rialto_protocol::api::{AcmeBody, AcmeStatus, ErrorCode, RouteRow, listed};
+use rialto_protocol::api::{AcmeBody, AcmeStatus, CertificateRenewal, ErrorCode, ExternalAccount, RouteRow, listed};
 use rialto_protocol::model::certificate::AcmePolicy;
 
 use crate::args::Acme;
+use crate::commands::context::argument_or_stdin;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, one_line, report};
-use crate::table;
+use crate::{peer, table};
 
 /// The directories that have a short name.
-const DIRECTORIES: [(&str, &str); 2] = [
+const DIRECTORIES: [(&str, &str); 3] = [
     ("letsencrypt", "https://acme-v02.api.letsencrypt.org/directory"),
     ("letsencrypt-staging", "https://acme-staging-v02.api.letsencrypt.org/directory"),
+    ("zerossl", "https://acme.zerossl.com/v2/DV90"),
 ];
 const ENABLE: &str = "rialto route acme --directory letsencrypt --contact MAIL --agree-terms";
 
@@ -24,6 +26,7 @@ pub async fn acme(client: &Client, out: Output, options: Acme) -> Result<(), Fai
         report("disabled ACME; the certificates stay, but are not renewed");
         return out.data(&answer, String::new);
     }
+    let key_id = options.eab_key_id.clone();
     let (is_retry, mut policy) = (options.retry, policy_of(options)?);
     if is_retry {
         let off = || Failure::new(Exit::Failed, "ACME is off").hint(format!("run `{ENABLE}`"));
@@ -35,7 +38,11 @@ pub async fn acme(client: &Client, out: Output, options: Acme) -> Result<(), Fai
     };
     let done = if is_retry { "retrying the failed orders at" } else { "enabled ACME with" };
     let done = format!("{done} {}; `rialto route ls` shows the certificates", one_line(&policy.directory));
-    let answer = client.enable_acme(&AcmeBody::new(policy, true)).await.map_err(refusal)?;
+    let mut body = AcmeBody::new(policy, true);
+    if let Some(key_id) = key_id {
+        body.external_account = Some(ExternalAccount::new(key_id, argument_or_stdin("-".into(), "HMAC key: ")?));
+    }
+    let answer = client.enable_acme(&body).await.map_err(refusal)?;
     report(done);
     out.data(&answer, String::new)
 }
@@ -44,11 +51,8 @@ pub async fn acme(client: &Client, out: Output, options: Acme) -> Result<(), Fai
 fn policy_of(options: Acme) -> Result<Option<AcmePolicy>, Failure> {
     let Some((directory, contact)) = options.directory.zip(options.contact) else { return Ok(None) };
     let directory = DIRECTORIES.iter().find(|(name, _)| *name == directory).map_or(directory, |(_, url)| (*url).into());
-    let root = options.root.map(|file| {
-        let unreadable = |error| Failure::new(Exit::Failed, format!("cannot read {}: {error}", file.display()));
-        std::fs::read_to_string(&file).map_err(unreadable)
-    });
-    let policy = AcmePolicy::new(directory, contact, root.transpose()?);
+    let root = options.root.as_deref().map(peer::read_certificates).transpose()?;
+    let policy = AcmePolicy::new(directory, contact, root);
     if let Some((_, message)) = policy.fault() {
         return Err(Failure::usage(message));
     }
@@ -70,6 +74,16 @@ fn shown(status: &AcmeStatus) -> String {
             .push((challenge, status.challenges.get(challenge).map_or("no machine".into(), |all| listed(all.clone()))));
     }
     table::pairs(&pairs)
+}
+
+/// Without hosts, it renews all certificates of the namespace.
+pub async fn renew(client: &Client, out: Output, hosts: Vec<String>) -> Result<(), Failure> {
+    let answer = client.renew_certificates(&CertificateRenewal::new(hosts)).await?;
+    report(match &answer.data.hosts[..] {
+        [] => "the namespace has no certificate from ACME".into(),
+        hosts => one_line(&format!("renewing {}; `rialto route ls` shows the result", listed(hosts.to_vec()))),
+    });
+    out.data(&answer, String::new)
 }
 
 pub async fn root(client: &Client, out: Output) -> Result<(), Failure> {

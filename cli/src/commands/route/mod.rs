@@ -14,6 +14,7 @@ use crate::output::Output;
 pub async fn route(client: &Client, out: Output, action: Route) -> Result<(), Failure> {
     match action {
         Route::Acme(options) => certificates::acme(client, out, options).await,
+        Route::Renew { hosts, .. } => certificates::renew(client, out, hosts).await,
         Route::Root => certificates::root(client, out).await,
         Route::Config(args) => config::config(client, out, args).await,
         Route::Ls { all_namespaces } => ls::ls(client, out, all_namespaces).await,

@@ -154,6 +154,7 @@ pub(super) async fn commit(
     secrets: Secrets,
     services: Vec<String>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
+    crate::routing::certificates::check_secrets(&api, &app, &spec, &secrets).await?;
     if secrets.is_empty() {
         return store(&api, change, app, spec, services).await;
     }

@@ -1,7 +1,7 @@
 //! The part of the route table that concerns the proxy: the routes of apps, their settings and their certificates.
 
-use super::route::{Section, delete, get, patch, put};
-use super::table::{ANY_USER, CLUSTER, VIEWER};
+use super::route::{Section, delete, get, patch, post, put};
+use super::table::{ANY_USER, CLUSTER, DEPLOYER, VIEWER};
 use crate::cluster::addresses;
 use crate::routing::{certificates, list, settings};
 
@@ -22,10 +22,13 @@ pub fn section() -> Section {
         delete("/v1/addresses/{address}", CLUSTER, addresses::remove).about("Remove a floating address."),
         get("/v1/routes/acme", CLUSTER, certificates::read_acme).about("Get the [ACME setting](apps/https.md#acme)."),
         put("/v1/routes/acme", CLUSTER, certificates::enable_acme).about(
-            "Enable ACME. The peer first creates an account at the directory. An unchanged policy keeps its account, \
-             and retries the failed orders.",
+            "Enable ACME. The peer first creates an account at the directory. An unchanged policy retries the failed \
+             orders, and keeps its account unless the directory refuses that.",
         ),
         delete("/v1/routes/acme", CLUSTER, certificates::disable_acme).about("Disable ACME. The certificates stay."),
+        post("/v1/routes/renew", DEPLOYER, certificates::renew).about(
+            "[Replace certificates](apps/https.md#renewal) from ACME. The response does not wait for the orders.",
+        ),
         get("/v1/routes/root", ANY_USER, certificates::root).for_peers().about(
             "Get the certificate of the cluster's authority for private names. The first call creates it, if a route \
              exists or the caller is a cluster administrator.",

@@ -1,18 +1,22 @@
-//! The endpoints for the ACME setting, the cluster's authority and the answers to challenges. None returns a key.
+//! The endpoints for the ACME setting, renewals, the cluster's authority and the answers to challenges. None returns a
+//! key.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::Json;
-use rialto_node_acme::{Account, Authority, Directory, ErrorKind};
+use rialto_node_acme::{Account, Authority, Certificate, Directory, ErrorKind, ExternalAccount};
 use rialto_node_base::identity::random;
 use rialto_node_driver::handle::Handle;
-use rialto_protocol::api::{AcmeBody, AcmeStatus, Envelope, ErrorCode, RouteRoot};
+use rialto_protocol::api::{AcmeBody, AcmeStatus, CertificateRenewal, Envelope, ErrorCode, RouteRoot};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::certificate::{
     ACCOUNT_SECRET, AcmePolicy, CertificateChange, ChallengeAnswer, FEATURE, authority_secret,
 };
+use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::wire::PROTOCOL_POOL;
 use tokio::time::timeout;
 
@@ -23,29 +27,43 @@ use crate::http::principal::Identity;
 use crate::{Peers, SecretStore, Shared};
 
 /// How long the directory may take to create an account.
-const REGISTER_TIMEOUT: Duration = Duration::from_secs(60);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(50);
+/// How long it may take to confirm an account.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn read_acme(api: Shared, _: Options<NoOptions>) -> Result<Json<Envelope<AcmeStatus>>, Problem> {
     api.answer(|view| Ok(view.acme_status())).await
 }
 
-/// Sets the policy, after the directory has created an account. An unchanged policy keeps its account.
+/// Sets the policy, after the directory has created an account. An unchanged policy keeps its account, unless the
+/// directory refuses that.
 pub async fn enable_acme(
     api: Shared,
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<AcmeBody>,
 ) -> Result<Json<Envelope<AcmeStatus>>, Problem> {
-    let AcmeBody { policy, agree_terms, .. } = body;
+    let AcmeBody { policy, agree_terms, external_account, .. } = body;
     if let Some((field, message)) = policy.fault() {
         return Err(Problem::invalid(message).at(field));
     }
     if !agree_terms {
         return Err(Problem::invalid("ACME needs your consent to the directory's terms of service").at("agree_terms"));
     }
+    let external = external_account.map(|given| ExternalAccount::new(&given.key_id, &given.hmac_key)).transpose();
+    let external = external.map_err(|error| Problem::invalid(error.to_string()).at("external_account"))?;
+    let stored = api.secrets.read(ACCOUNT_SECRET.into()).await;
     let is_unchanged = api.read(|view| view.acme_status().policy).await?.as_ref() == Some(&policy);
-    if !is_unchanged || api.secrets.read(ACCOUNT_SECRET.into()).await?.is_none() {
-        let _slot = api.follower()?;
-        let account = register(&policy).await.map_err(|problem| problem.at("directory"))?;
+    let stored = if is_unchanged { stored? } else { stored.unwrap_or_default() };
+    let known = stored.and_then(|stored| Account::decode(&stored).ok());
+    let known = known.filter(|account| account.directory().url == policy.directory);
+    let external = external.or_else(|| known.as_ref()?.external().cloned());
+    let _slot = api.follower()?;
+    let is_kept = match known.filter(|account| is_unchanged && account.external() == external.as_ref()) {
+        Some(account) => timeout(CONFIRM_TIMEOUT, account.is_refused(&policy.contact)).await != Ok(true),
+        None => false,
+    };
+    if !is_kept {
+        let account = register(&policy, external).await.map_err(|problem| problem.at("directory"))?;
         require_protocol(&api.handle).await?;
         api.secrets.put(ACCOUNT_SECRET.into(), Some(account.encode())).await?;
     }
@@ -53,10 +71,10 @@ pub async fn enable_acme(
     api.answer(|view| Ok(view.acme_status())).await
 }
 
-async fn register(policy: &AcmePolicy) -> Result<Account, Problem> {
+async fn register(policy: &AcmePolicy, external: Option<ExternalAccount>) -> Result<Account, Problem> {
     let directory = Directory::new(policy.directory.clone(), policy.root.clone());
     let failed = |cause: String| Problem::invalid(format!("cannot create an account at {}: {cause}", policy.directory));
-    match timeout(REGISTER_TIMEOUT, Account::register(directory, &policy.contact)).await {
+    match timeout(REGISTER_TIMEOUT, Account::register_with(directory, &policy.contact, external)).await {
         Ok(Ok(account)) => Ok(account),
         Ok(Err(error)) if error.kind == ErrorKind::Unreachable && policy.root.is_none() => {
             Err(failed(error.to_string()).hint("check the URL; a private directory may need --root"))
@@ -72,6 +90,44 @@ pub async fn disable_acme(api: Shared, _: Options<NoOptions>) -> Result<Json<Env
         Ok(_) | Err(RequestError::NotFound(_)) => api.answer(|view| Ok(view.acme_status())).await,
         Err(error) => Err(error.into()),
     }
+}
+
+/// Has ordered certificates of the namespace replaced, each with a new key.
+pub async fn renew(
+    api: Shared,
+    _: Options<NoOptions>,
+    extract::Json(body): extract::Json<CertificateRenewal>,
+) -> Result<Json<Envelope<CertificateRenewal>>, Problem> {
+    let hosts = api.read(move |view| view.ordered_hosts(&body.hosts)).await?;
+    let hosts = hosts.map_err(|message| Problem::invalid(message).at("hosts"))?;
+    let change = CertificateChange::Renew { user: api.user(), namespace: api.namespace().into(), hosts: hosts.clone() };
+    api.handle.submit(ClientRequest::Certificates(change)).await?;
+    api.answer_with(CertificateRenewal::new(hosts)).await
+}
+
+/// Fails if a route's `certificate` names a secret that holds no certificate with its key. `given` has the values that the
+/// deploy sets. A secret that is not set yet passes.
+pub(crate) async fn check_secrets(
+    api: &Shared,
+    app: &str,
+    spec: &AppSpec,
+    given: &[(String, Vec<u8>)],
+) -> Result<(), Problem> {
+    let names: BTreeSet<String> =
+        spec.routes().filter_map(|(_, _, route)| Some(route.certificate.as_ref()?.of(app))).collect();
+    for name in names {
+        let value = match given.iter().find(|(set, _)| *set == name) {
+            Some((_, value)) => Some(value.clone()),
+            None => api.secrets.read(qualify(api.namespace(), &name)).await.ok().flatten(),
+        };
+        if let Some(Err(error)) = value.map(|value| Certificate::from_pem(&value)) {
+            let problem = Problem::invalid(format!("secret {name} is unusable as a route's certificate: {error}"));
+            return Err(problem
+                .at("spec")
+                .hint("store the chain and its unencrypted key in PEM format in that secret"));
+        }
+    }
+    Ok(())
 }
 
 async fn set_policy(api: &Shared, policy: Option<AcmePolicy>) -> Result<(), RequestError> {

@@ -152,8 +152,11 @@ impl TlsService {
         if matches!(&self.source, Source::Files(old_chain, old_key) if (old_chain, old_key) == (&chain, &key)) {
             return Ok(());
         }
-        let invalid = |error| format!("{} and {}: {error}", files.certificate.display(), files.key.display());
-        self.present(Certificates::from_pem(&chain, &key).map_err(invalid)?, Source::Files(chain, key));
+        let invalid = |error: String| format!("{} and {}: {error}", files.certificate.display(), files.key.display());
+        let pair =
+            rialto_node_acme::Certificate::from_files(&[&chain, &key]).map_err(|error| invalid(error.to_string()))?;
+        let certificates = Certificates::from_pem(pair.chain.as_bytes(), pair.key.as_bytes());
+        self.present(certificates.map_err(|error| invalid(error.to_string()))?, Source::Files(chain, key));
         Ok(())
     }
 

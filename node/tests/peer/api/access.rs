@@ -165,6 +165,7 @@ const EXPECTED: &str = "
     PUT    /v1/routes/acme                    cluster
     DELETE /v1/routes/acme                    cluster
     GET    /v1/routes/challenges/{host}       cluster  peer
+    POST   /v1/routes/renew                   deployer
     GET    /v1/routes/root                    user     peer
     POST   /v1/runs                           deployer
     GET    /v1/schedules                      viewer

@@ -1,16 +1,21 @@
 //! The certificates of routes as the ledger stores them.
 //!
 //! Whatever has a private key is a secret whose name starts with `@https/`: the ACME account, each ordered certificate
-//! and the cluster's authority. The brain cannot decrypt them, so the daemon reports an [`Inspection`] of each
-//! certificate. The records here hold the ACME setting, the challenges that each machine can answer, and its orders.
+//! and the cluster's authority. An unfinished order is a secret too. The brain cannot decrypt them, so the daemon
+//! reports an [`Inspection`] of each certificate. The records here hold the ACME setting, the challenges that each
+//! machine can answer, and its orders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
+use std::ops::Range;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::route_names::{self, is_within};
+use crate::base::codec::is_default;
+use crate::base::ids::hex;
 
 /// The name of the feature in messages.
 pub const FEATURE: &str = "HTTPS for routes";
@@ -24,7 +29,13 @@ pub const AUTHORITY_PREFIX: &str = "@https/authority/";
 /// The name prefix of the secrets with an ordered certificate. The host follows.
 #[doc(hidden)]
 pub const HOST_PREFIX: &str = "@https/host/";
-/// The domains whose names no public authority signs.
+/// The name prefix of the secrets with an unfinished order. Peers of protocol 4 accept no other name below [`PREFIX`].
+#[doc(hidden)]
+pub const ORDER_PREFIX: &str = "@setting/https/order/";
+/// Further top-level domains that no public authority signs. The constraints of the cluster's root exclude them.
+const LOCAL_DOMAINS: [&str; 9] =
+    ["alt", "corp", "home", "intranet", "invalid", "lan", "local", "localdomain", "private"];
+/// The domains whose names the cluster's authority signs.
 const PRIVATE_DOMAINS: [&str; 4] = ["internal", "test", "localhost", "home.arpa"];
 /// The maximum length of a directory's URL, of a contact and of a failure's message, in characters.
 const TEXT_CHARS_MAX: usize = 500;
@@ -33,6 +44,9 @@ const ROOT_BYTES_MAX: usize = 32 << 10;
 /// The maximum number of times in [`Orders::begun`].
 #[doc(hidden)]
 pub const BEGUN_MAX: usize = 16;
+/// The maximum number of addresses in a [`Look`].
+#[doc(hidden)]
+pub const ADDRESSES_MAX: usize = 8;
 
 /// Whether a secret belongs to the routes' certificates or to a setting, and so to no user.
 pub fn is_cluster_secret(name: &str) -> bool {
@@ -55,6 +69,17 @@ pub fn authority_secret(id: u64) -> String {
 /// The name of the secret with a host's ordered certificate.
 pub fn host_secret(host: &str) -> String {
     format!("{HOST_PREFIX}{host}")
+}
+
+/// The name of the secret with a host's unfinished order.
+pub fn order_secret(host: &str) -> String {
+    format!("{ORDER_PREFIX}{}", hex(&blake3::hash(host.as_bytes()).as_bytes()[..16]))
+}
+
+/// The top-level domain of a host that only a private ACME directory or a user's own authority signs.
+#[doc(hidden)]
+pub fn local_domain(host: &str) -> Option<&'static str> {
+    LOCAL_DOMAINS.into_iter().find(|domain| is_within(host, domain))
 }
 
 #[doc(hidden)]
@@ -160,20 +185,35 @@ pub struct Orders {
     pub namespace: String,
     /// Whether the latest order was for a certificate that the directory had issued before.
     pub is_renewal: bool,
-    /// When the latest orders began, oldest first.
+    /// When the latest orders began, oldest first. It omits those that failed without a verdict on the host.
     pub begun: Vec<u64>,
     pub running: Option<Running>,
     pub failure: Option<Failure>,
     pub success: Option<Success>,
     /// When an order that was no renewal last succeeded.
     pub first_issued: Option<u64>,
+    /// When the earlier certificates of the host's domain would have ceased to count against its limit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub domain_full_at: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub look: Option<Look>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub advice: Option<Advice>,
+    /// The timestamp of the secret whose certificate a user wants replaced.
+    #[serde(skip_serializing_if = "is_default")]
+    pub forced: Option<u64>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub secret: Option<UsedSecret>,
 }
 
 impl Orders {
     pub fn is_valid(&self) -> bool {
         let answer = self.running.as_ref().and_then(|running| running.key_authorization.as_ref());
-        let texts = answer.into_iter().chain(self.failure.iter().map(|failure| &failure.message));
-        self.begun.len() <= BEGUN_MAX && texts.into_iter().all(|text| *text == one_line(text))
+        let texts =
+            answer.into_iter().chain(self.failure.iter().flat_map(|failure| [&failure.message, &failure.earlier]));
+        self.begun.len() <= BEGUN_MAX
+            && self.look.iter().all(|look| look.addresses.len() <= ADDRESSES_MAX)
+            && texts.into_iter().all(|text| *text == one_line(text))
     }
 }
 
@@ -199,6 +239,39 @@ pub struct Failure {
     /// The time before which the directory wants no further order, or 0.
     pub refused_until: u64,
     pub message: String,
+    /// The message of the latest failure of another challenge, or nothing.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub earlier: String,
+}
+
+/// The addresses that DNS has given for the host since a time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Look {
+    pub at: u64,
+    /// The version of the setting at that time.
+    pub version: u64,
+    pub addresses: BTreeSet<IpAddr>,
+}
+
+/// The window in which the directory has wanted a certificate renewed since a time (RFC 9773).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Advice {
+    pub at: u64,
+    /// The timestamp of the certificate's secret.
+    pub certificate: u64,
+    pub start: u64,
+    pub end: u64,
+}
+
+/// A user's secret that has had a valid certificate for the host since a time. It serves until a successor exists.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct UsedSecret {
+    pub at: u64,
+    /// Its stored name.
+    pub name: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,11 +290,13 @@ pub struct CertificateFacts {
     pub not_after: u64,
     /// The directory at which the cluster ordered it. `None` for a user's certificate.
     pub directory: Option<String>,
+    /// The namespace for which the cluster ordered it, if that is known.
+    pub namespace: Option<String>,
 }
 
 impl CertificateFacts {
     pub fn new(names: Vec<String>, not_before: u64, not_after: u64, directory: Option<String>) -> Self {
-        Self { names, not_before, not_after, directory }
+        Self { names, not_before, not_after, directory, namespace: None }
     }
 
     /// Whether the certificate is valid for a host. Only the same wildcard covers a wildcard.
@@ -259,6 +334,38 @@ pub struct Order {
     pub app: String,
     #[doc(hidden)]
     pub is_renewal: bool,
+    /// The timestamp of the secret that the order replaces, or 0.
+    #[doc(hidden)]
+    pub replaces: u64,
+    /// Whether a user has requested the renewal.
+    #[doc(hidden)]
+    pub is_forced: bool,
+}
+
+/// A question about a host that one machine keeps asking.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Inquiry {
+    pub host: String,
+    pub namespace: String,
+    pub question: Question,
+    /// The version of the setting. An administrator's retry thus makes every inquiry a new one.
+    version: u64,
+}
+
+impl Inquiry {
+    pub fn new(host: String, namespace: String, question: Question, version: u64) -> Self {
+        Self { host, namespace, question, version }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Question {
+    /// To DNS. The answer is [`CertificateChange::Looked`].
+    Addresses,
+    /// To the directory, about the secret with this timestamp. The answer is [`CertificateChange::Advised`].
+    RenewalWindow { certificate: u64 },
 }
 
 /// How an order has ended.
@@ -306,6 +413,25 @@ pub enum CertificateChange {
     Forget {
         host: String,
     },
+    /// Reports the addresses that DNS gives for a host.
+    Looked {
+        host: String,
+        addresses: BTreeSet<IpAddr>,
+    },
+    /// Reports when the directory wants the certificate renewed whose secret has the timestamp `certificate`.
+    Advised {
+        host: String,
+        certificate: u64,
+        window: Range<u64>,
+    },
+    /// Has the stored certificates of these hosts replaced now.
+    Renew {
+        user: String,
+        namespace: String,
+        hosts: Vec<String>,
+    },
+    /// Records which secrets of users have the valid certificates of these hosts.
+    InUse(BTreeMap<String, String>),
 }
 
 /// Bounds a text from outside the cluster, and replaces its control characters.
@@ -322,7 +448,9 @@ mod tests {
 
     #[test]
     fn no_user_can_name_a_secret_of_the_certificates() {
-        for name in [ACCOUNT_SECRET.into(), authority_secret(7), host_secret("*.example.com")] {
+        for name in
+            [ACCOUNT_SECRET.into(), authority_secret(7), host_secret("*.example.com"), order_secret("*.example.com")]
+        {
             assert!(name_fault(&name).is_none() && whole_name_fault(&name).is_some(), "{name}");
         }
         for name in ["@https/", "@https/authority/7", "@https/host/", "@https/host/Shop.example.com"] {

@@ -1,11 +1,15 @@
 //! Provides the certificates that this machine's proxy presents, and does this peer's share of obtaining them.
 //!
 //! - `store` decrypts the stored certificates, and issues those that need no record.
-//! - `orders` places this machine's ACME orders, and makes the other changes that the brain calls for.
+//! - `orders` starts this machine's ACME orders, and makes the other changes that the brain calls for.
+//! - `placing` takes one order to its stored certificate.
+//! - `inquiries` asks DNS and the authority whether an order should come sooner.
 //! - `challenges` answers challenges, also those whose record has not arrived yet.
 
 mod challenges;
+mod inquiries;
 mod orders;
+mod placing;
 mod store;
 
 use std::collections::BTreeMap;
@@ -19,33 +23,38 @@ use rialto_node_proxy::client::{Proxy, Question};
 use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::certificate::{CertificateChange, ChallengeType, ChallengeTypes};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Mutex, Notify, mpsc};
 use tokio::time::{sleep, timeout};
 
-use orders::{Orderer, Orders};
+use orders::Orders;
+use placing::Orderer;
 use store::Store;
 
 use crate::peer::context::Context;
 
 /// The shortest interval between two looks at the ledger. Few changes concern certificates.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
+/// The delay after a change that has failed, or an order that was withdrawn.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The longest interval while there are routes. The certificates that this machine has issued itself age.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Starts the service. `dns` is how this machine changes DNS records, if it can.
+/// Starts the service. `dns` is how this machine reads and changes DNS records, if its settings say so.
 pub fn start(
     cx: &Context,
     (secrets, peers): (Arc<dyn SecretStore>, Arc<dyn Peers>),
     (proxy, questions): (Proxy, mpsc::Receiver<Question>),
     dns: Option<Dns>,
 ) {
+    let dns = dns.unwrap_or_default();
     let types = [
         proxy.settings().http.map(|_| ChallengeType::Http),
         proxy.settings().https.map(|_| ChallengeType::TlsAlpn),
-        dns.as_ref().map(|_| ChallengeType::Dns),
+        dns.can_publish().then_some(ChallengeType::Dns),
     ];
     let (types, news): (ChallengeTypes, _) = (types.into_iter().flatten().collect(), Arc::new(Notify::new()));
-    let orderer = Arc::new(Orderer { handle: cx.handle.clone(), secrets: secrets.clone(), types, dns });
+    let registration = Mutex::default();
+    let orderer = Arc::new(Orderer { handle: cx.handle.clone(), secrets: secrets.clone(), types, dns, registration });
     cx.supervise(Name::CertificateOrders, (orderer, Orders::default(), news.clone()), |cx, (orderer, orders, news)| {
         Box::pin(orderer.run(cx, orders, news))
     });

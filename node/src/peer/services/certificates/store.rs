@@ -5,17 +5,23 @@ use std::sync::Arc;
 
 use rialto_node_acme::{Authority, Certificate, self_signed};
 use rialto_node_api::SecretStore;
-use rialto_protocol::model::certificate::{CertificateFacts, Inspection, host_secret, is_cluster_secret};
-use rialto_protocol::view::{CertificateNeeds, CertificateSource};
+use rialto_protocol::model::certificate::{CertificateFacts, Inspection, is_cluster_secret};
+use rialto_protocol::model::namespace::unqualify;
+use rialto_protocol::model::pool;
+use rialto_protocol::view::CertificateNeeds;
 use serde::{Deserialize, Serialize};
 
 /// The age at which a certificate that this machine has issued is replaced, in seconds.
 const REISSUE_S: u64 = 86_400;
+/// The [pool](pool::room) of the bytes that hosts keep from the earlier values of secrets.
+const KEPT_BYTES_MAX: usize = 24 << 20;
 
 /// The value of a secret with an ordered certificate, as JSON. It has no `Debug`, which keeps it out of logs.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Ordered {
     pub directory: String,
+    #[serde(default)]
+    pub namespace: Option<String>,
     /// The chain and the key.
     pub pem: String,
 }
@@ -78,13 +84,17 @@ impl Store {
     /// The certificate of each host.
     pub async fn select(&mut self, needs: &CertificateNeeds) -> BTreeMap<String, Arc<Certificate>> {
         let (mut selected, now) = (BTreeMap::new(), needs.now / 1000);
-        for (host, source) in &needs.hosts {
-            let stored = match source {
-                CertificateSource::Secret(name) => self.of_user(host, name, now),
-                _ => None,
-            };
-            // A host whose secret is wrong gets what it would get without one.
-            let found = stored.or_else(|| self.stored(host, &host_secret(host))).or_else(|| self.issued(host, now));
+        let mut kept = BTreeMap::new();
+        for host in needs.hosts.keys() {
+            let names = needs.choices.get(host).map_or(&[][..], Vec::as_slice);
+            let is_valid = |(_, one): &(Origin, Arc<Certificate>)| (one.not_before..one.not_after).contains(&now);
+            let valid = names.iter().find_map(|name| {
+                self.stored(host, name)
+                    .filter(is_valid)
+                    .or_else(|| self.earlier(host, name, &mut kept).filter(is_valid))
+            });
+            let stored = valid.or_else(|| names.iter().find_map(|name| self.stored(host, name)));
+            let found = stored.or_else(|| self.issued(host, now));
             selected.extend(found.map(|found| (host.clone(), found)));
             // After a start, this loop generates a key for each private name.
             tokio::task::consume_budget().await;
@@ -98,14 +108,23 @@ impl Store {
         Some((Origin::Secret(name.into()), certificate.clone()))
     }
 
-    /// The certificate in a user's secret. A wrong new value does not displace a valid earlier one.
-    fn of_user(&self, host: &str, name: &str, now: u64) -> Option<(Origin, Arc<Certificate>)> {
-        let is_valid = |(_, one): &(Origin, Arc<Certificate>)| (one.not_before..one.not_after).contains(&now);
-        let is_earlier = |(origin, _): &&(Origin, Arc<Certificate>)| {
-            matches!(origin, Origin::Secret(of) if of == name) && self.opened.contains_key(name)
-        };
-        let (current, earlier) = (self.stored(host, name), self.selected.get(host).filter(is_earlier).cloned());
-        current.clone().filter(is_valid).or(earlier.filter(is_valid)).or(current)
+    /// The host's certificate, if it came from an earlier value of this secret. A wrong value thus displaces nothing.
+    /// `kept` counts the bytes of such certificates by namespace.
+    fn earlier<'n>(
+        &self,
+        host: &str,
+        name: &'n str,
+        kept: &mut BTreeMap<&'n str, usize>,
+    ) -> Option<(Origin, Arc<Certificate>)> {
+        let earlier =
+            self.selected.get(host).filter(|(origin, _)| matches!(origin, Origin::Secret(of) if of == name))?;
+        let namespace = unqualify(name).0;
+        let bytes = earlier.1.chain.len() + earlier.1.key.len();
+        let room = pool::room(namespace, KEPT_BYTES_MAX, kept.iter().map(|(owner, bytes)| (*owner, *bytes)));
+        (bytes <= room).then(|| {
+            *kept.entry(namespace).or_default() += bytes;
+            earlier.clone()
+        })
     }
 
     /// A certificate from the cluster's authority if that signs the host, and otherwise a self-signed one.
@@ -133,8 +152,11 @@ fn parse(name: &str, value: &[u8]) -> Result<(CertificateFacts, Certificate), St
     let certificate = Certificate::from_pem(ordered.as_ref().map_or(value, |ordered| ordered.pem.as_bytes()));
     let certificate = certificate.map_err(|error| error.to_string())?;
     let [not_before, not_after] = [certificate.not_before, certificate.not_after].map(|at| at.saturating_mul(1000));
-    let directory = ordered.map(|ordered| ordered.directory);
-    Ok((CertificateFacts::new(certificate.names.clone(), not_before, not_after, directory), certificate))
+    let mut facts = CertificateFacts::new(certificate.names.clone(), not_before, not_after, None);
+    if let Some(ordered) = ordered {
+        (facts.directory, facts.namespace) = (Some(ordered.directory), ordered.namespace);
+    }
+    Ok((facts, certificate))
 }
 
 #[cfg(test)]
@@ -142,6 +164,7 @@ mod tests {
     use futures::FutureExt;
     use futures::future::BoxFuture;
     use rialto_protocol::effect::RequestError;
+    use rialto_protocol::view::CertificateSource;
 
     use super::*;
 
@@ -179,6 +202,7 @@ mod tests {
         let expired = self_signed(HOST, NOW / 2).unwrap();
         let values =
             [first.to_pem(), "hush".into(), other.to_pem(), expired.to_pem(), first.chain.clone() + &other.key];
+        needs.choices.insert(HOST.into(), vec!["tls".into()]);
         for (version, value) in (1..).zip(values) {
             needs.secrets.insert("tls".into(), version);
             assert_eq!(selected(&mut store, &needs, value).await, first, "{version}");
@@ -187,7 +211,25 @@ mod tests {
         needs.secrets.insert("tls".into(), 6);
         assert_eq!(selected(&mut store, &needs, second.to_pem()).await, second);
         needs.secrets.clear();
+        needs.choices.clear();
         assert!(selected(&mut store, &needs, "").await != second && store.inspections().is_empty());
+    }
+
+    #[tokio::test]
+    async fn the_first_valid_choice_serves_even_if_its_secret_is_removed() {
+        let mut store = Store::default();
+        let mut needs = needs(HOST, CertificateSource::Acme);
+        let [own, wildcard] = [HOST, "*.example.com"].map(|host| self_signed(host, NOW).unwrap());
+        let expired = self_signed(HOST, NOW / 2).unwrap();
+        needs.choices.insert(HOST.into(), vec!["best".into(), "other".into()]);
+        needs.secrets.insert("best".into(), 1);
+        assert_eq!(selected(&mut store, &needs, expired.to_pem()).await, expired);
+        needs.secrets.insert("other".into(), 1);
+        assert_eq!(selected(&mut store, &needs, wildcard.to_pem()).await, wildcard);
+        needs.secrets.remove("other");
+        assert_eq!(selected(&mut store, &needs, "").await, wildcard);
+        needs.secrets.insert("best".into(), 2);
+        assert_eq!(selected(&mut store, &needs, own.to_pem()).await, own);
     }
 
     #[tokio::test]
