@@ -178,7 +178,11 @@ impl Server {
                 self.names.set_routes(&table);
                 self.expiry.set(table);
             }
-            Command::Certificates(certificates) => self.names.set_certificates(certificates),
+            Command::Certificates(certificates) => {
+                // This thread also accepts the connections of all namespaces.
+                let names = self.names.clone();
+                let _ = tokio::task::spawn_blocking(move || names.set_certificates(certificates)).await;
+            }
             Command::Listen { https_port } => {
                 self.is_wanted = true;
                 self.listen(listeners, https_port).await;

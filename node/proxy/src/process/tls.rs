@@ -58,18 +58,21 @@ impl Names {
         lock(&self.0).certificates.clone()
     }
 
-    /// Parses only the certificates that have changed.
+    /// Parses only the certificates that have changed, and each of them once. That can take seconds.
     pub fn set_certificates(&self, certificates: Arc<Certificates>) {
         let (before, mut keys) = (self.certificates(), HashMap::new());
+        let mut parsed = HashMap::new();
         for (host, certificate) in &certificates.hosts {
+            // The parser's error could quote the key.
+            let parse = || load(certificate).inspect_err(|_| tracing::warn!(host, "cannot load a certificate")).ok();
             let key = match before.hosts.get(host) == Some(certificate) {
                 true => lock(&self.0).keys.get(host).cloned(),
-                // The parser's error could quote the key.
-                false => load(certificate).inspect_err(|_| tracing::warn!(host, "cannot load a certificate")).ok(),
+                false => parsed.entry((&certificate.chain, &certificate.key)).or_insert_with(parse).clone(),
             };
             keys.extend(key.map(|key| (host.clone(), key)));
         }
         let fallback = certificates.hosts.keys().find_map(|host| keys.get(host)).cloned();
+        drop(parsed);
         let mut known = lock(&self.0);
         (known.certificates, known.keys, known.fallback) = (certificates, keys, fallback);
     }
