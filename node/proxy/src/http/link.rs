@@ -54,8 +54,8 @@ pub(super) async fn dial(address: SocketAddr, source: Option<Ipv4Addr>) -> io::R
 }
 
 impl Link {
-    pub async fn connect(backend: &Backend, is_h2: bool) -> io::Result<Self> {
-        let stream = dial(backend.task.address, backend.source).await?;
+    pub async fn connect(address: SocketAddr, source: Option<Ipv4Addr>, is_h2: bool) -> io::Result<Self> {
+        let stream = dial(address, source).await?;
         let (written, is_closed_in_order, is_watched) = Default::default();
         Ok(Self(Rc::new(Shared { stream: RefCell::new(stream), written, is_closed_in_order, is_watched, is_h2 })))
     }

@@ -103,7 +103,7 @@ impl Http1 {
 
 impl Connection {
     pub async fn open(backend: Arc<Backend>, is_h2: bool) -> io::Result<Self> {
-        let link = Link::connect(&backend, is_h2).await?;
+        let link = Link::connect(backend.task.address, backend.source, is_h2).await?;
         let pipe = Pipe::open(link.clone(), &backend.task, is_h2).await?;
         let io = TokioIo::new(pipe.clone());
         let channel = if is_h2 {

@@ -79,7 +79,7 @@ async fn an_idle_connection_that_the_task_closes_fails_no_request() {
 async fn only_a_close_before_the_request_proves_that_it_was_missed() {
     for is_received in [false, true] {
         let task = Manual::new();
-        let mut link = super::super::link::Link::connect(task.1, false).await.unwrap();
+        let mut link = super::super::link::Link::connect(task.1, None, false).await.unwrap();
         let mut peer = Some(task.accept().await).filter(|_| is_received);
         link.write_all(post("body").as_bytes()).await.unwrap();
         if let Some(mut peer) = peer.take() {

@@ -50,7 +50,7 @@ pub(super) struct Source(Option<(Ranges, Ipv4Addr)>);
 
 impl Source {
     pub(super) fn of(view: View<'_>) -> Self {
-        let machines = view.has_routes().then(|| view.network_machines()).unwrap_or_default();
+        let machines = if view.has_routes() { view.network_machines() } else { Default::default() };
         Self(machines.ranges().zip(machines.own.map(|(_, subnet)| subnet.gateway())))
     }
 
