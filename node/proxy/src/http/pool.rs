@@ -36,8 +36,8 @@ const EARLY: Duration = Duration::from_millis(1_600);
 const WARY: Duration = Duration::from_secs(10);
 /// The streams on one HTTP/2 connection. RFC 9113 recommends that servers allow this many.
 const MAX_STREAMS: usize = 100;
-/// The headers of an HTTP/1 response.
-const MAX_HEADERS: usize = 1_000;
+/// The headers of an HTTP/1 response. hyper prepares room for all of them in each response, and 1,000 cost 5 % of the rate.
+const MAX_HEADERS: usize = 200;
 
 /// The use of a connection by one request.
 pub(super) struct Connection {

@@ -173,7 +173,7 @@ fn differences() -> Vec<(&'static str, Case, [u16; 2])> {
         ("more than 100 headers", with(&"X-A: a\r\n".repeat(101)), [431, 200]),
         ("target of more than 16 KiB", Case::asking(get(&format!("a.test/{}", "a".repeat(17 << 10)))), [414, 200]),
         ("unknown version", Case::asking(get("a.test").replace("1.1", "1.2")), [400, 200]),
-        ("more than 1,000 headers", header(&["A: b"; 1_001].join("\r\n")), [502, 200]),
+        ("more than 200 headers", header(&["A: b"; 201].join("\r\n")), [502, 200]),
         ("HTTP/1.0 with `Transfer-Encoding`", Case::answering(&format!("HTTP/1.0 200 OK\r\n{chunked}")), [502, 200]),
         ("malformed status line", Case::answering(&OK.replacen(' ', "  ", 1)), [502, 200]),
         ("line that is no header", header("nonsense"), [200, 502]),

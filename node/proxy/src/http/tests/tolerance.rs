@@ -44,7 +44,7 @@ async fn a_sloppy_response_reaches_an_http2_client_in_a_clean_form() {
         ("no header\r\nA: b\r\n", "a", vec!["b"]),
         ("Content-Length: 2\r\n", "content-length", vec!["2"]),
         ("Content-Length: 2, 2\r\n", "content-length", vec!["2"]),
-        (&"Set-Cookie: a\r\n".repeat(300), "set-cookie", vec!["a"; 300]),
+        (&"Set-Cookie: a\r\n".repeat(190), "set-cookie", vec!["a"; 190]),
     ] {
         let (response, _) = client.send_request(Request::get("http://a.test/").body(()).unwrap(), true).unwrap();
         task.request().await.0.write(OK.replace("Content", &format!("Connection: close\r\n{sloppy}Content"))).await;
