@@ -203,8 +203,13 @@ impl<'a> View<'a> {
             let missing = missing.map(|secret| format!("its secret {} is not set", secret.of(&app.name)));
             let absent = route.forward_auth.as_ref().filter(|auth| self.auth_service(app, auth).is_none());
             let missing = missing.or(absent.map(|_| "the service in its forward_auth does not exist".into()));
-            let (reason, path) = (refusal.map(|one| one.to_string()).or(missing)?, route.path.trim_end_matches('/'));
-            Some(format!("the route {host}{path} of {}.{service}{place} is not served: {reason}", app.name))
+            let unserved = refusal.map(|one| one.to_string()).or(missing).map(|why| format!("is not served: {why}"));
+            let asked = route.forward_auth.as_ref().and_then(|auth| self.auth_service(app, auth));
+            let sleeper = asked.filter(|(_, asked)| asked.scales_to_zero());
+            let sleeps = sleeper.map(|_| "fails whenever the service in its forward_auth sleeps; give that one min: 1");
+            let problem = unserved.or(sleeps.map(String::from))?;
+            let path = route.path.trim_end_matches('/');
+            Some(format!("the route {host}{path} of {}.{service}{place} {problem}", app.name))
         });
         warnings.take(WARNINGS_MAX).collect()
     }

@@ -1,7 +1,7 @@
 //! Routes: who may use a host, who keeps it after a partition, and which tasks get its requests.
 
 use rialto_protocol::base::ids::ChangeId;
-use rialto_protocol::event::Request;
+use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::namespace::Namespace;
@@ -120,6 +120,26 @@ fn forward_authentication_asks_some_tasks_of_its_own_namespace() {
     assert!(asked.len() == 8 && asked.iter().all(|task| task.address.port() == 9_000), "{asked:?}");
     let machine = cluster.world.machines.iter().position(|machine| machine.id == asked[0].machine).unwrap();
     assert_eq!(cluster.view(machine).routed_ports(&asked[0].claim), [9_000]);
+    let autoscale = serde_json::from_str(r#"{"min":0,"max":1,"cpu_percent":80}"#).unwrap();
+    deploy(&mut cluster, "east/sso/gate", ServiceSpec { autoscale, ..at("sso.test") }).unwrap();
+    assert!(cluster.view(0).in_namespace("east").remarks().concat().contains("forward_auth sleeps"));
+}
+
+#[test]
+fn a_routed_task_learns_the_addresses_of_the_proxies_and_the_balancers() {
+    let mut cluster = cluster();
+    let change = serde_json::from_str(r#"{"trusted_proxies":["192.0.2.0/24"]}"#).unwrap();
+    cluster.world.submit(0, u64::MAX, ClientRequest::RouteSettings { user: "ada".into(), change });
+    cluster.run(1_000);
+    deploy(&mut cluster, "east/shop/web", at("a.test")).unwrap();
+    deploy(&mut cluster, "east/shop2/worker", service(1, 1)).unwrap();
+    cluster.run(3_000);
+    let tasks = cluster.world.machines.iter().flat_map(|machine| machine.executor.live.values());
+    let told: Vec<_> = tasks.filter_map(|task| task.spec.environment.get("RIALTO_PROXIES")).collect();
+    assert!(
+        matches!(told[..], [one] if one.starts_with("10.208.0.0/13,") && one.ends_with(",192.0.2.0/24")),
+        "{told:?}"
+    );
 }
 
 #[test]

@@ -48,12 +48,14 @@ impl Gate {
         }
     }
 
-    /// Returns the response for a client that is not admitted. An admitted request gets the headers of the answer.
+    /// Returns the response for a client that is not admitted. An admitted request gets the headers of the answer, and
+    /// `cookies` gets those that renew the client's session.
     pub async fn ask(
         &self,
         record: &mut Record,
         original: &Original,
         outbound: &mut Outbound,
+        cookies: &mut Vec<HeaderValue>,
     ) -> Result<Option<Response<Content>>, Refusal> {
         let question = Outbound {
             route: self.route.clone(),
@@ -74,6 +76,7 @@ impl Gate {
         if !answer.status().is_success() {
             return Ok(Some(answer));
         }
+        cookies.extend(answer.headers().get_all(header::SET_COOKIE).iter().cloned());
         for name in &self.copied {
             headers::remove_spellings(&mut outbound.headers, name);
         }

@@ -108,18 +108,25 @@ async fn respond(record: &mut Record, mut head: Parts, upload: &Upload) -> Resul
     let original = (!gated.is_empty())
         .then(|| Original { target: headers::value(with_query(head.uri.path(), &head)), host: authority.clone() });
     let mut outbound = prepare(record, head, &authority, &origin, route, upload)?;
+    let mut cookies = Vec::new();
     if let Some(original) = original {
         for gate in gated.iter().filter_map(|route| route.gate.as_ref()) {
-            if let Some(denial) = Box::pin(gate.ask(record, &original, &mut outbound)).await? {
+            if let Some(denial) = Box::pin(gate.ask(record, &original, &mut outbound, &mut cookies)).await? {
                 return Ok(denial);
             }
         }
     }
-    if let Some(response) = redirection {
-        return Ok(response);
+    let mut response = match redirection {
+        Some(response) => response,
+        None => {
+            outbound.route.request_edits.apply_to_request(&mut outbound.headers);
+            forward::forward(record, outbound, upload).await?
+        }
+    };
+    for cookie in cookies {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
     }
-    outbound.route.request_edits.apply_to_request(&mut outbound.headers);
-    forward::forward(record, outbound, upload).await
+    Ok(response)
 }
 
 /// Answers a request about the proxy itself. It needs no host.

@@ -220,11 +220,13 @@ impl State {
         ports.filter_map(|port| claim.listening_port(port)).collect()
     }
 
-    /// The ranges from which proxies connect to the tasks of a machine that have addresses of their own.
+    /// The ranges from which proxies connect to the tasks of a machine that have addresses of their own, and those
+    /// of the balancers in front of them.
     pub(crate) fn proxy_ranges(&self, machine: &PeerId) -> Option<String> {
         let range = self.index.machines.get(machine)?.network?.range;
         let ranges = Ranges::new(range, self.index.overflow_setting(machine).range);
-        Some(ranges.tasks().map(|block| block.to_string()).collect::<Vec<_>>().join(","))
+        let balancers = self.route_settings().settings.trusted_proxies.iter().cloned();
+        Some(ranges.tasks().map(|block| block.to_string()).chain(balancers).collect::<Vec<_>>().join(","))
     }
 
     /// The ports of a task to which proxies may have sent requests, even if its route has just been changed or removed.

@@ -232,6 +232,18 @@ async fn another_service_decides_on_each_request_and_names_the_user() {
 }
 
 #[tokio::test(flavor = "local")]
+async fn an_admitted_client_gets_the_cookies_of_the_deciding_service() {
+    let gate = Manual::new();
+    let front = Front::new([gated("a.test", echo("app"), &[gate.1])]);
+    let mut client = front.send(get("a.test")).await;
+    let mut peer = gate.accept().await;
+    peer.read().await;
+    peer.write(OK.replace("200 OK", "200 OK\r\nSet-Cookie: session=new")).await;
+    let reply = client.read().await;
+    assert_eq!((reply.backend(), reply.header("set-cookie")), ("app", Some("session=new")));
+}
+
+#[tokio::test(flavor = "local")]
 async fn forward_authentication_fails_closed() {
     let app = echo("app");
     let crashing = listen(|mut peer| async move { drop(peer.read().await) });
