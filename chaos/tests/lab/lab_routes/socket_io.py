@@ -1,4 +1,4 @@
-"""A Socket.IO server, or with a URL its clients. They begin with long polling, so all their requests must reach one task."""
+"""A Socket.IO server, or with a URL its clients. They begin with long polling, which needs one task for each."""
 
 import asyncio
 import os
