@@ -205,7 +205,7 @@ impl<'a> View<'a> {
             let missing = missing.or(absent.map(|_| "the service in its forward_auth does not exist".into()));
             let unserved = refusal.map(|one| one.to_string()).or(missing).map(|why| format!("is not served: {why}"));
             let asked = route.forward_auth.as_ref().and_then(|auth| self.auth_service(app, auth));
-            let sleeper = asked.filter(|(_, asked)| asked.scales_to_zero());
+            let sleeper = asked.filter(|(_, asked)| asked.autoscale.is_some_and(|policy| policy.min == 0));
             let sleeps = sleeper.map(|_| "fails whenever the service in its forward_auth sleeps; give that one min: 1");
             let problem = unserved.or(sleeps.map(String::from))?;
             let path = route.path.trim_end_matches('/');
