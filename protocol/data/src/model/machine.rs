@@ -63,6 +63,11 @@ impl Machine {
         self.protocol < 4
     }
 
+    /// Whether the machine's peer sends plain traffic to any address of a named site, as all did before protocol 5.
+    pub(crate) fn predates_guarded_paths(&self) -> bool {
+        self.protocol < 5
+    }
+
     /// The OCI name of the CPU architecture, such as `amd64`. Machines of protocol 2 report none.
     pub fn architecture(&self) -> Option<&str> {
         self.labels.get(ARCHITECTURE).map(|name| oci_architecture(name))

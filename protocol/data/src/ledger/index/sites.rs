@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::LedgerIndex;
 use crate::base::ids::PeerId;
 use crate::model::Machine;
-use crate::wire::PROTOCOL_TRUST;
 
 /// The members that have a `machine` record and have not departed.
 #[derive(Clone, Debug, Default)]
@@ -23,7 +22,7 @@ impl LedgerIndex {
         let Some(machine) = self.machines.get(peer).filter(|_| !self.departed.contains_key(peer)) else { return };
         let counts = &mut self.site_counts;
         counts.unaware = counts.unaware.saturating_add_signed(step * i32::from(machine.predates_sites()));
-        counts.unguarded = counts.unguarded.saturating_add_signed(step * i32::from(machine.protocol < PROTOCOL_TRUST));
+        counts.unguarded = counts.unguarded.saturating_add_signed(step * i32::from(machine.predates_guarded_paths()));
         let count = counts.members.entry(machine.site().into()).or_default();
         *count = count.saturating_add_signed(step);
         if *count == 0 {
