@@ -30,8 +30,9 @@ fn every_worker_works_again_after_a_panic_and_doctor_names_it() {
     cluster::bootstrap(&mut lab).unwrap();
     let servers = Servers::start(&lab).unwrap();
     let features = Features::create(&lab, &servers).unwrap();
-    // This peer forms a cluster of its own.
-    lab.machine_mut(OUTSIDE).start(&["--executor", "null"]).unwrap();
+    // This peer forms a cluster of its own. Only a peer with a bootstrap address runs the discovery.
+    let own = lab.machine(OUTSIDE).address().to_string();
+    lab.machine_mut(OUTSIDE).start(&["--executor", "null", "--bootstrap", &own]).unwrap();
     let spare = format!("services:\n  main: {{{}, x-rialto: {{tier: spare}}}}\n", user::SLEEPER);
     user::deploy(&lab, "default", "spare", &spare).unwrap();
     let processes = child_processes(&lab);
