@@ -67,8 +67,8 @@ pub struct Layer {
     /// Serve the lock group's etcd API on this address, without authentication [default: none]
     #[arg(long, value_name = "IP:PORT|none")]
     pub etcd: Option<Address>,
-    /// Address range for tasks and services, identical on every peer; with `none`, tasks use the host network [default:
-    /// that of the token's cluster; a new cluster takes 10.208.0.0/12 unless this machine uses it]
+    /// Address range for tasks and services, identical on every peer; with `none`, tasks use the host network. Without
+    /// it, a token gives the range, and a new cluster avoids a default that this machine uses [default: 10.208.0.0/12]
     #[arg(long, value_name = "RANGE|none")]
     pub task_range: Option<TaskRange>,
     /// Address range for the tasks of further machines once the task range is full, identical on every peer [default:
