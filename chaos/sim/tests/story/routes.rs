@@ -137,7 +137,7 @@ fn a_routed_task_learns_the_addresses_of_the_proxies_and_the_balancers() {
     let tasks = cluster.world.machines.iter().flat_map(|machine| machine.executor.live.values());
     let told: Vec<_> = tasks.filter_map(|task| task.spec.environment.get("RIALTO_PROXIES")).collect();
     assert!(
-        matches!(told[..], [one] if one.starts_with("10.208.0.0/13,") && one.ends_with(",192.0.2.0/24")),
+        matches!(told[..], [one] if one.starts_with("10.208.0.0/15,") && one.ends_with(",192.0.2.0/24")),
         "{told:?}"
     );
 }
