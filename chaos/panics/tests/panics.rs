@@ -30,7 +30,9 @@ fn every_worker_works_again_after_a_panic_and_doctor_names_it() {
     cluster::bootstrap(&mut lab).unwrap();
     let servers = Servers::start(&lab).unwrap();
     let features = Features::create(&lab, &servers).unwrap();
-    // This peer forms a cluster of its own. Only a peer with a bootstrap address runs the discovery.
+    // This peer forms a cluster of its own. Only a member with a bootstrap address runs the discovery.
+    lab.machine_mut(OUTSIDE).start(&["--executor", "null"]).unwrap();
+    lab.machine_mut(OUTSIDE).stop(TIMEOUT).unwrap();
     let own = lab.machine(OUTSIDE).address().to_string();
     lab.machine_mut(OUTSIDE).start(&["--executor", "null", "--bootstrap", &own]).unwrap();
     let spare = format!("services:\n  main: {{{}, x-rialto: {{tier: spare}}}}\n", user::SLEEPER);
