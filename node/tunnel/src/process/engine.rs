@@ -327,7 +327,11 @@ impl Engine {
                 }
                 Action::Probe { peer, hop, payload } => {
                     if let Some(session) = self.sessions.established(peer) {
+                        // A probe leaves alone. A virtual link passes a batch whatever the size of its datagrams, so a
+                        // probe in one would prove a size at which single packets are lost.
+                        self.links.flush();
                         session.seal(&payload, self.links.message(peer, hop, sealed_length(&payload)));
+                        self.links.flush();
                     }
                 }
                 Action::Ready(peer) => {

@@ -95,12 +95,15 @@ fn a_narrow_path_needs_neither_icmp_nor_fragments() {
         transfer(&one.connect(&two), BULK / 4);
         one.until_path(&two, |path| path.is_tcp == is_tcp);
 
-        let from = one.net.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
-        let to = two.net.run(|| UdpSocket::bind("0.0.0.0:9").unwrap());
-        to.set_read_timeout(Some(PATIENCE)).unwrap();
-        for length in [1_250, 3_000] {
-            from.send_to(&vec![7; length], "10.208.0.2:9").unwrap();
-            assert_eq!(to.recv(&mut [0; 4_000]).unwrap(), length);
+        // The link of the second machine passes batches of any size, but drops a single large packet.
+        for (sender, receiver, address) in [(&one, &two, "10.208.0.2:9"), (&two, &one, "10.208.0.1:9")] {
+            let from = sender.net.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+            let to = receiver.net.run(|| UdpSocket::bind("0.0.0.0:9").unwrap());
+            to.set_read_timeout(Some(PATIENCE)).unwrap();
+            for length in [1_250, 3_000] {
+                from.send_to(&vec![7; length], address).unwrap();
+                assert_eq!(to.recv(&mut [0; 4_000]).unwrap(), length);
+            }
         }
     }
 }
