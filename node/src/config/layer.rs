@@ -251,9 +251,12 @@ impl<A: Addition> Layers<A> {
     fn of_toml(text: &str) -> Result<Self, toml::de::Error> {
         let mut released = DeTable::parse(text)?;
         let flags = flags_of::<A>();
-        let added =
-            flags.get_arguments().filter_map(|flag| released.get_mut().remove_entry(flag.get_long()?)).collect();
-        let added = A::deserialize(Deserializer::from(Spanned::<DeTable<'_>>::new(released.span(), added)))?;
+        let mut added = A::default();
+        // A flattened field reports the position of its table, so each key gets a table of its own.
+        for (key, value) in flags.get_arguments().filter_map(|flag| released.get_mut().remove_entry(flag.get_long()?)) {
+            let table = Spanned::new(value.span(), DeTable::from_iter([(key, value)]));
+            added = added.or(A::deserialize(Deserializer::from(table))?);
+        }
         Ok(Self { released: Layer::deserialize(Deserializer::from(released))?, added })
     }
 

@@ -71,5 +71,7 @@ mod tests {
             let error = read(flags, text).unwrap_err();
             assert!(error.contains(part), "{error}");
         }
+        let error = read("", "mtu = 1400\n\noffload = false").unwrap_err();
+        assert!(error.contains("line 3"), "{error}");
     }
 }
