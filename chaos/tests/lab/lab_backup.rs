@@ -174,3 +174,28 @@ fn timed_a_thousand_apps_are_restored_within_thirty_seconds() {
     assert!(before.0.len() == APPS && before == state(lab.machine(1)));
     assert!(running < Duration::from_secs(30));
 }
+
+#[test]
+fn a_restore_that_would_cut_a_host_off_is_refused_with_a_cure_that_works() {
+    if !require_lab() {
+        return;
+    }
+    let mut lab = Lab::new(2).unwrap();
+    lab.machine_mut(0).start(&[]).unwrap();
+    let file = lab.folder().join("backup").display().to_string();
+    backup(lab.machine(0), &[&file]).ok().unwrap();
+    lab.die(0).unwrap();
+
+    let machine = lab.machine_mut(1);
+    let route = ["route", "add", "10.212.0.0/20", "dev", "eth0"];
+    run_within(machine.inside("ip").args(route), TIMEOUT).unwrap().ok().unwrap();
+    // The second start finds the directory restored.
+    for _ in 0..2 {
+        machine.spawn_with_variables(&["--restore", &file], &[PASSPHRASE]).unwrap();
+        let refusal = machine.ready().unwrap_err().to_string();
+        assert!(refusal.contains("overlaps 10.212.0.0/20") && refusal.contains("10.112.0.0/12"), "{refusal}");
+    }
+    machine.start(&["--restore", &file, "--task-range", "10.112.0.0/12"]).unwrap();
+    machine.done(&["run", "host", "true"]).unwrap();
+    assert!(machine.status().unwrap().subnet.unwrap().starts_with("10.1"));
+}

@@ -144,6 +144,9 @@ fn a_join_that_would_cut_a_host_off_is_refused_with_a_cure_that_works() {
 
     assert_eq!(lab.machine_mut(0).stop(TIMEOUT).unwrap(), 0);
     lab.machine_mut(0).start(&["--task-range", "10.112.0.0/12"]).unwrap();
+    // The peer keeps the range without the flag.
+    assert_eq!(lab.machine_mut(0).stop(TIMEOUT).unwrap(), 0);
+    lab.machine_mut(0).start(&[]).unwrap();
     deploy_on(&lab, &["m1"]);
     let token = lab.machine(0).invite(&[]).unwrap();
     lab.machine_mut(1).start(&["--join", &token]).unwrap();

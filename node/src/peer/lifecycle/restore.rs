@@ -220,7 +220,7 @@ fn found_cluster(data_dir: &DataDir, backup: &Backup, stored: Option<&Stored<'_>
     let locks = rialto_locks::Store::from_backup(&backup.locks, wall);
     rialto_locks_service::bootstrap_with(data_dir.path(), node_id(&identity.peer().0), &locks)?;
     write_files(data_dir, &backup.files)?;
-    super::task_range::store(data_dir.path(), backup.ledger.task_range())?;
+    super::task_range::store_restored(data_dir.path(), backup.ledger.task_range())?;
     membership.save(data_dir.path())?;
     finish(data_dir)
 }

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - A machine neither creates nor joins a cluster whose task range overlaps one of its networks. A member keeps its
-//!   range, and `--task-range` overrides the stored one.
+//! - A machine does not create, restore or join a cluster whose task range overlaps one of its networks. A member keeps
+//!   its range until `--task-range` replaces it.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -23,6 +23,8 @@ use crate::peer::warnings::{Warnings, warn};
 
 /// The file in the data directory that has the cluster's range. Without it, the range is the default one.
 pub(super) const FILE: &str = "task-range";
+/// It exists from a restore until the restored range has been compared with the machine's networks.
+pub(super) const UNCHECKED_FILE: &str = "task-range-unchecked";
 /// The second file has the servers behind systemd-resolved.
 const RESOLVER_FILES: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
 
@@ -39,7 +41,8 @@ pub async fn settle(
         HostNetworks::default()
     });
     let is_member = matches!(mode, StartMode::Member { .. });
-    if is_member {
+    let is_restored = data.join(UNCHECKED_FILE).exists();
+    if is_member && !is_restored {
         // An earlier version may have left routes that look foreign.
         host.routed.clear();
     } else {
@@ -49,9 +52,9 @@ pub async fn settle(
     let path = data.join(FILE);
     let failed = |error| PeerError::Door(format!("cannot use {}: {error}; pass --task-range", path.display()));
     let of_cluster = match mode {
-        StartMode::Member { .. } if has_chosen => Range::DEFAULT,
+        _ if has_chosen && config.task_range.is_some() => config.task_range.unwrap_or_default(),
+        StartMode::Member { .. } if has_chosen => return Ok(()),
         StartMode::Member { .. } => load(data).map_err(failed)?,
-        StartMode::Founder { .. } if has_chosen && config.task_range.is_some() => Range::DEFAULT,
         StartMode::Founder { .. } => host.free_range().unwrap_or_default(),
         StartMode::Joiner { .. } => config.join.as_deref().map(invitation::task_range).unwrap_or_default(),
     };
@@ -65,6 +68,12 @@ pub async fn settle(
         let free = host.free_range().map_or("RANGE".into(), |free| free.to_string());
         let everywhere = format!("restart every member with --task-range {free}, and deploy the apps again");
         match mode {
+            StartMode::Member { .. } if is_restored && !has_chosen => {
+                return Err(PeerError::Door(format!(
+                    "{overlap}; pass --task-range {free} and deploy the apps again, or pass --task-range {range} to \
+                     keep the backup's range"
+                )));
+            }
             StartMode::Member { .. } => warn(warnings, format!("{overlap}; {everywhere}")),
             StartMode::Founder { .. } => return Err(PeerError::Door(format!("{overlap}; pass --task-range {free}"))),
             StartMode::Joiner { .. } => {
@@ -75,7 +84,14 @@ pub async fn settle(
             }
         }
     }
-    if is_member { Ok(()) } else { store(data, of_cluster).map_err(failed) }
+    if load(data).ok() != Some(of_cluster) {
+        match store(data, of_cluster) {
+            // A member must also start on a full disk.
+            Err(error) if is_member => tracing::warn!(%error, "cannot store the task range"),
+            stored => stored.map_err(failed)?,
+        }
+    }
+    if is_restored { fs::remove_file(data.join(UNCHECKED_FILE)).map_err(failed) } else { Ok(()) }
 }
 
 /// The range that this peer's tokens name. A machine without a task network passes on that of its cluster.
@@ -101,7 +117,13 @@ fn load(data: &Path) -> io::Result<Range> {
     }
 }
 
-pub(super) fn store(data: &Path, range: Range) -> io::Result<()> {
+/// Stores the range of a backup, which the next start checks.
+pub(super) fn store_restored(data: &Path, range: Range) -> io::Result<()> {
+    state_file::write(&data.join(UNCHECKED_FILE), b"")?;
+    store(data, range)
+}
+
+fn store(data: &Path, range: Range) -> io::Result<()> {
     if range != Range::DEFAULT {
         return state_file::write(&data.join(FILE), format!("{range}\n").as_bytes());
     }
