@@ -394,6 +394,9 @@ impl World {
         copy.report.resyncing = copy.resync_ms.iter().map(|(peer, ms)| (*peer, percent(*ms))).collect();
         let is_blocked = copy.silent_ms.values().any(|ms| now_ms > ms + SILENT_MS);
         copy.report.blocked = is_blocked.then(|| format!("a copy does not answer {}", self.machines[machine].name));
+        if register.in_sync.len() < usize::from(order.min_copies) {
+            copy.report.blocked = Some(format!("fewer than min_copies ({}) copies are in sync", order.min_copies));
+        }
     }
 
     fn end_copy(&mut self, key @ (machine, id): Key, copy: &mut SimCopy, intent: Intent) {

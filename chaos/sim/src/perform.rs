@@ -346,7 +346,15 @@ impl World {
 
     pub(super) fn container_todo(&mut self, machine: usize, claim: ClaimId, todo: Todo) {
         if let Some(report) = todo.report {
-            self.feed_soon(machine, 300, Event::Task { claim, report });
+            // An executor reports in order. If the next check's report overtook this one, the task would never be healthy.
+            let checks = todo.later.iter().filter(|(_, step)| matches!(step, ContainerStep::Check { .. }));
+            let delay_us =
+                checks.fold(1 + self.rng.exponential(300), |delay_us, (after_us, _)| delay_us.min(*after_us));
+            let process = self.machines[machine].process;
+            self.schedule(
+                self.now_us + delay_us,
+                SimEvent::Feed { machine, process, event: Event::Task { claim, report } },
+            );
         }
         for (after_us, course) in todo.later {
             let boot = self.machines[machine].boot;
