@@ -14,21 +14,72 @@ use super::Trail;
 /// The top-level fields of a body that name the object, and those that are recorded as facts.
 const NAME_FIELDS: &[&str] = &["app", "name", "user"];
 const FACT_FIELDS: &[&str] = &[
+    "accept_data_loss",
     "action",
     "cluster_admin",
     "days",
+    "dry_run",
+    "from",
+    "from_namespace",
+    "from_volume",
     "machine",
+    "machines",
     "namespaces",
     "replicas",
     "reusable",
+    "revision",
     "role",
     "service",
     "services",
+    "skip",
     "to",
     "ttl_seconds",
     "uses",
 ];
-const QUERY_FIELDS: &[&str] = &["force", "machine", "port", "volumes"];
+/// The top-level fields that hold settings. Everything below them is recorded, so none may have a secret part.
+const SETTING_FIELDS: &[&str] = &[
+    "access_log",
+    "add_domains",
+    "allow",
+    "backup",
+    "branch",
+    "default_limits",
+    "disallow",
+    "domain",
+    "files",
+    "floating_address_ms",
+    "from_target",
+    "guaranteed",
+    "hard",
+    "heartbeat_ms",
+    "hosts",
+    "idle_ms",
+    "interval_ms",
+    "join_timeout_ms",
+    "labels",
+    "limit",
+    "machine_ms",
+    "max",
+    "min",
+    "mode",
+    "path",
+    "paused",
+    "place",
+    "policy",
+    "ports",
+    "priorities",
+    "profiles",
+    "reclaim_grace_ms",
+    "remove_domains",
+    "repo",
+    "shape",
+    "trusted_proxies",
+    "url",
+    "weight",
+];
+/// The most facts that one such field gives.
+const FACTS_MAX: usize = 32;
+const QUERY_FIELDS: &[&str] = &["force", "machine", "port", "service", "volumes"];
 /// The maximum lengths of any text, and of a value from a body or a query.
 const TEXT_BYTES_MAX: usize = 256;
 const VALUE_BYTES_MAX: usize = 128;
@@ -74,6 +125,47 @@ fn text_of(value: &Value) -> Option<String> {
     }
 }
 
+/// An address without the parts that can hold a password: its user, its query and, unless `keeps_path`, its path.
+fn address(text: &str, keeps_path: bool) -> String {
+    let text = match text.split_once(['?', '#']) {
+        Some((_, query)) if query.contains('@') => return HIDDEN.into(),
+        Some((before, _)) => before,
+        None => text,
+    };
+    let (scheme, rest) = text.split_at(text.find("://").filter(|at| !text[..*at].contains('@')).map_or(0, |at| at + 3));
+    let (user, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+    match keeps_path {
+        true => format!("{scheme}{rest}"),
+        false if user.contains('/') || scheme.is_empty() => HIDDEN.into(),
+        false => format!("{scheme}{}", rest.split('/').next().unwrap_or_default()),
+    }
+}
+
+/// Adds the values of a setting by their paths.
+fn flatten(path: String, value: &Value, facts: &mut Vec<(String, String)>) {
+    let key = path.rsplit('.').next().unwrap_or_default();
+    let text = match value {
+        _ if facts.len() >= FACTS_MAX => return,
+        Value::Object(map) => {
+            return map.iter().for_each(|(key, value)| flatten(format!("{path}.{key}"), value, facts));
+        }
+        Value::Array(items) => {
+            return items.iter().filter(|item| !item.is_object()).for_each(|item| flatten(path.clone(), item, facts));
+        }
+        Value::Null if path.starts_with("labels.") => "(removed)".into(),
+        Value::Null => return,
+        // A user may give the value of a secret in place of its name.
+        Value::String(text) if key == "secret" || text.contains('\n') => HIDDEN.into(),
+        Value::String(text) if ["directory", "from_target", "repo", "target", "to", "url"].contains(&key) => {
+            // The path of a webhook is its password.
+            address(text, key != "url")
+        }
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    facts.push((path, text));
+}
+
 /// Reads the listed fields of a JSON object.
 struct Listed;
 
@@ -89,6 +181,10 @@ impl<'de> Visitor<'de> for Listed {
         while let Some(key) = map.next_key::<String>()? {
             if NAME_FIELDS.contains(&key.as_str()) || FACT_FIELDS.contains(&key.as_str()) {
                 fields.extend(text_of(&map.next_value()?).map(|text| (key, text)));
+            } else if SETTING_FIELDS.contains(&key.as_str()) {
+                let mut facts = Vec::new();
+                flatten(key, &map.next_value()?, &mut facts);
+                fields.extend(facts);
             } else {
                 map.next_value::<IgnoredAny>()?;
             }
@@ -163,6 +259,29 @@ mod tests {
             "replicas": 3, "services": ["web", "db"], "reusable": false}"#;
         assert_eq!(listed(body), [("replicas".into(), "3".into()), ("services".into(), "web,db".into())]);
         assert!(listed(b"[1]").is_empty());
+    }
+
+    #[test]
+    fn settings_are_recorded_without_their_secret_parts() {
+        for (body, expected) in [
+            (
+                r#""allow": ["privileged", "bind=/srv/*"], "hard": false"#,
+                "allow=privileged allow=bind=/srv/* hard=false",
+            ),
+            (r#""labels": {"rack": "a", "zone": null}"#, "labels.rack=a labels.zone=(removed)"),
+            (r#""repo": "https://ada:hunter/2@git.test/fork?key=hunter2""#, "repo=https://git.test/fork"),
+            (r#""repo": "https://ada:hunter?2@git.test/fork""#, "repo=(hidden)"),
+            (r#""url": "https://ada:hunter2@hooks.test:8/hunter2""#, "url=https://hooks.test:8"),
+            (r#""url": "https://hooks.test/a@hunter2""#, "url=(hidden)"),
+            (r#""url": "hunter2", "files": [{"text": "hunter2"}]"#, "url=(hidden)"),
+            (
+                r#""passphrase": "hunter2", "policy": {"to": "s3:https://a:hunter2@s3.test/b"}"#,
+                "policy.to=s3:https://s3.test/b",
+            ),
+        ] {
+            let facts = listed(format!("{{{body}}}").as_bytes()).into_iter().map(|(key, text)| format!("{key}={text}"));
+            assert_eq!(Vec::from_iter(facts).join(" "), expected);
+        }
     }
 
     #[test]
