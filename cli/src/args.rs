@@ -9,6 +9,7 @@ mod app_backups;
 mod apps;
 mod audit;
 mod backup;
+mod check;
 mod containers;
 mod contexts;
 mod forwarding;
@@ -50,6 +51,7 @@ pub use app_backups::{BackupPlace, Drill, RestoreApp};
 pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Start, Until, Wait};
 pub use audit::{Audit, AuditCommand};
 pub use backup::{Backup, Backups, EnableBackups};
+pub use check::Check;
 pub use containers::{Attach, Cp, Exec, Port, Stats};
 pub use contexts::{ConnectOptions, Context};
 pub use forwarding::{LogReceiver, PortForward};
@@ -123,6 +125,7 @@ pub enum CliCommand {
     Run(Box<Run>),
     Deploy(Deploy),
     Plan(Plan),
+    Check(Box<Check>),
     Ps(Ps),
     #[command(subcommand)]
     App(App),

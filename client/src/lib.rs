@@ -24,6 +24,7 @@ mod context;
 mod dashboard;
 mod endpoint;
 mod error;
+mod findings;
 mod forecast;
 mod forwarding;
 mod idle;

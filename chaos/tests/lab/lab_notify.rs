@@ -5,20 +5,20 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Instant;
 
-use rialto_chaos::netns::{Lab, until};
+use rialto_chaos::netns::{Lab, Machine, until};
 use rialto_operations::notify::{NotifyMessage, NotifyRow, NotifyState};
 use serde_json::Value;
 
 use crate::{TIMEOUT, app_file, cluster_of, in_namespace};
 
 /// The receivers, on a machine that runs no peer.
-struct Receiver {
+pub struct Receiver {
     process: Child,
     output: PathBuf,
 }
 
 impl Receiver {
-    fn start(lab: &Lab, machine: usize) -> Self {
+    pub fn start(lab: &Lab, machine: usize) -> Self {
         let (machine, output) = (lab.machine(machine), lab.folder().join("received"));
         let mut command = machine.inside("/usr/bin/python3");
         command.args(["-c", include_str!("../../../node/notify/src/receiver.py"), &machine.address().to_string()]);
@@ -29,6 +29,21 @@ impl Receiver {
     /// The ports, and then each request and mail.
     fn lines(&self) -> Vec<Value> {
         fs::read_to_string(&self.output).unwrap().lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+    }
+
+    /// The webhook's address at the receiver's machine, once it listens.
+    pub fn url(&self, machine: &Machine) -> String {
+        let listens = || self.lines().first().cloned().ok_or_else(|| "no ports".to_string());
+        format!("http://{}:{}", machine.address(), until("the receivers listen", TIMEOUT, listens).unwrap().0["http"])
+    }
+
+    /// The number of `GET` requests for a path.
+    pub fn gets(&self, path: &str) -> usize {
+        self.lines().iter().filter(|line| line["get"] == path).count()
+    }
+
+    pub fn messages(&self) -> Vec<NotifyMessage> {
+        self.lines().iter().filter_map(|line| serde_json::from_str(line["body"].as_str()?).ok()).collect()
     }
 
     /// The states of the webhook's events about a machine, and the number of mails about it.
@@ -133,4 +148,49 @@ fn each_recipient_that_exists_gets_a_mail_once() {
     assert!(rows[0].waiting == 0 && rows[0].error.as_ref().unwrap().contains("gone@a.test"), "{rows:?}");
     let tested = first.cli(&["notify", "test", "mail"]).unwrap();
     assert!(tested.code != 0 && tested.stderr.contains("except gone@a.test"), "{tested:?}");
+}
+
+#[test]
+fn a_site_that_answers_only_errors_is_a_finding_while_the_heartbeat_goes_on() {
+    if !Path::new("/usr/lib/python3/dist-packages/aiosmtpd").exists() {
+        return rialto_test_support::skip("aiosmtpd is not installed; run scripts/setup");
+    }
+    let Some(lab) = cluster_of(1, 2) else { return };
+    let receiver = Receiver::start(&lab, 1);
+    let first = lab.machine(0);
+    let url = format!("{}/hidden-key", receiver.url(lab.machine(1)));
+    first.done(&["notify", "add", "pulse", "--cluster", "--heartbeat", &url, "--interval", "5s"]).unwrap();
+    let web = "image: host, command: sleep 999, stop_grace_period: 0s, x-rialto: {routes: [{host: a.test, port: 81}]}";
+    let file = app_file(&lab, "shop", &format!("services: {{web: {{{web}}}}}"));
+    first.done(&["deploy", "--app", "shop", "-f", &file.to_string_lossy()]).unwrap();
+
+    let text = "the route a.test of shop.web answers with errors";
+    let warns = || {
+        let to_peer = format!("::{}", first.address());
+        lab.machine(1)
+            .inside("curl")
+            .args(["-km5", "--noproxy", "*", "--connect-to", &to_peer, "https://a.test"])
+            .output()
+            .unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(500));
+        Some(first.status().unwrap().warnings.concat()).filter(|all| all.contains(text)).ok_or_else(String::new)
+    };
+    until("the warning", 3 * TIMEOUT, warns).unwrap();
+    let checked = first.cli(&["check", "shop"]).unwrap();
+    assert!(checked.code == 1 && checked.stdout.contains(text), "{checked:?}");
+    assert_eq!(first.cli(&["check", "absent"]).unwrap().code, 3);
+    assert!(
+        first
+            .metrics()
+            .unwrap()
+            .keys()
+            .any(|name| name.starts_with("rialto_findings") && name.contains("route_errors"))
+    );
+    until("two heartbeats", TIMEOUT, || (receiver.gets("/hidden-key") >= 2).then_some(()).ok_or_else(String::new))
+        .unwrap();
+    let audit = first.done(&["audit"]).unwrap().stdout;
+    assert!(
+        audit.contains("heartbeat_ms=5000") && audit.contains("web added") && !audit.contains("hidden-key"),
+        "{audit}"
+    );
 }

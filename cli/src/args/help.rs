@@ -12,7 +12,7 @@ use super::{Args, CliCommand, run};
 
 /// The headings of `rialto --help` and the commands under each, in display order.
 pub(super) const HEADINGS: &[(&str, &[&str])] = &[
-    ("Apps", &["deploy", "plan", "app", "inspect", "scale", "restart", "stop", "start", "rm", "down", "wait"]),
+    ("Apps", &["deploy", "plan", "check", "app", "inspect", "scale", "restart", "stop", "start", "rm", "down", "wait"]),
     ("Revisions", &["history", "rollback", "rollout", "source"]),
     ("Web traffic", &["route", "address"]),
     (

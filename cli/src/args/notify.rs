@@ -39,7 +39,7 @@ pub enum Notify {
 // A doc comment here would replace the description of the command.
 #[derive(Debug, Group)]
 #[command(
-    group(ArgGroup::new("service").required(true).args(["webhook", "slack", "discord", "ntfy", "smtp"])),
+    group(ArgGroup::new("service").required(true).args(["webhook", "slack", "discord", "ntfy", "smtp", "heartbeat"])),
     after_help = "\
 Examples:
   rialto notify add ops --cluster --webhook https://alerts.example.com/rialto
@@ -69,6 +69,12 @@ pub struct NotifyAdd {
     /// Send mail through `smtp://HOST[:PORT]` (STARTTLS), `smtps://…` (TLS) or `smtp+plain://…` (no encryption).
     #[arg(long, value_name = "URL", requires_all = ["from", "to"])]
     pub smtp: Option<String>,
+    /// Request this URL at intervals and send no incidents, so that a monitor notices when the whole cluster is lost.
+    #[arg(long, value_name = "URL")]
+    pub heartbeat: Option<String>,
+    /// Time between two heartbeats [default: 1m].
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["webhook", "slack", "discord", "ntfy", "smtp"], value_parser = crate::human::duration)]
+    pub interval: Option<std::time::Duration>,
     /// Sender of the mail.
     #[arg(long, value_name = "ADDRESS")]
     pub from: Option<String>,

@@ -29,5 +29,6 @@ pub(super) fn lines(forecast: &StandingForecast, most: usize) -> Vec<(&'static s
     if let more @ 1.. = forecast.risks.len().saturating_sub(most) {
         lines.push(("risk", format!("{more} more; see `rialto forecast`")));
     }
+    lines.extend(forecast.assumptions.iter().map(|assumption| ("assumes", assumption.clone())));
     lines
 }

@@ -15,6 +15,7 @@ mod app_backups;
 mod audit;
 mod backup;
 mod backups;
+mod check;
 mod context;
 mod cp;
 mod deadline;
@@ -112,6 +113,11 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
     {
         return plan::offline(out, plan).map(|()| Exit::Done);
     }
+    if let CliCommand::Check(check) = &args.subcommand
+        && check.is_offline()
+    {
+        return check::offline(out, check);
+    }
     if let CliCommand::Advise(advise) = &args.subcommand
         && let Some(trace) = &advise.trace
     {
@@ -138,6 +144,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         }
         CliCommand::Source(action) => source::source(&client, out, *action).await?,
         CliCommand::Plan(plan) => plan::plan(&client, out, &plan).await?,
+        CliCommand::Check(check) => return check::check(&client, out, &check).await,
         CliCommand::Wait(wait) => {
             return Deadline::enforce(wait.timeout, async |deadline| wait::wait(&client, out, wait, deadline).await)
                 .await;

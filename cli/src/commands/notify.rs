@@ -13,6 +13,7 @@ use crate::table;
 
 /// The most that is read of a URL on stdin, in bytes. The peer has a lower limit.
 const URL_BYTES_MAX: u64 = 16 << 10;
+const HEARTBEAT_MS: u64 = 60_000;
 
 pub async fn notify(client: &Client, out: Output, command: Notify) -> Result<(), Failure> {
     match command {
@@ -71,8 +72,10 @@ async fn select(client: &Client, name: Option<&str>, cluster: bool) -> Result<Ve
 }
 
 fn body(add: NotifyAdd) -> Result<NotifyBody, Failure> {
+    let heartbeat_ms =
+        add.heartbeat.as_ref().map(|_| add.interval.map_or(HEARTBEAT_MS, |time| time.as_millis() as u64));
     let urls = [
-        (NotifyKind::Webhook, add.webhook),
+        (NotifyKind::Webhook, add.webhook.or(add.heartbeat)),
         (NotifyKind::Slack, add.slack),
         (NotifyKind::Discord, add.discord),
         (NotifyKind::Ntfy, add.ntfy),
@@ -89,6 +92,7 @@ fn body(add: NotifyAdd) -> Result<NotifyBody, Failure> {
         io::stdin().lock().take(URL_BYTES_MAX).read_to_string(&mut url)?;
     }
     let mut body = NotifyBody::new(add.name, kind, url.trim());
+    body.heartbeat_ms = heartbeat_ms;
     if let Some(path) = add.ca {
         let unreadable = |error| Failure::new(Exit::NotFound, format!("cannot read {}: {error}", path.display()));
         body.ca = Some(std::fs::read_to_string(&path).map_err(unreadable)?);
@@ -113,7 +117,7 @@ fn list(rows: &[NotifyRow]) -> String {
         vec![
             row.name.clone(),
             row.namespace.clone().unwrap_or_else(|| "(cluster)".into()),
-            row.kind.word().into(),
+            row.heartbeat_ms.map_or(row.kind.word(), |_| "heartbeat").into(),
             row.destination.clone(),
             row.sender.clone().unwrap_or_default(),
             row.attempted_at.clone().unwrap_or_else(|| "never".into()),

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::io::{self, IsTerminal};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -11,6 +12,13 @@ use crate::output::{report, silence};
 
 /// The longest time for which a command that waits prints nothing.
 pub const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+static AWAITED: Mutex<Option<String>> = Mutex::new(None);
+
+/// Names what the command waits for, if it knows.
+pub fn set_awaited(what: Option<String>) {
+    *AWAITED.lock().unwrap_or_else(PoisonError::into_inner) = what;
+}
 
 /// Whether silence means that a command waits. Others stream, or run a program, for as long as the user wants.
 pub fn applies_to(command: &CliCommand) -> bool {
@@ -42,7 +50,11 @@ async fn remind() -> Infallible {
     loop {
         match SILENCE_MAX.checked_sub(silence().unwrap_or_else(|| began.elapsed())) {
             Some(rest) => sleep(rest).await,
-            None => report(format!("still waiting for the cluster after {} s", began.elapsed().as_secs())),
+            None => {
+                let awaited = AWAITED.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let awaited = awaited.as_deref().unwrap_or("the cluster");
+                report(format!("still waiting for {awaited} after {} s", began.elapsed().as_secs()));
+            }
         }
     }
 }

@@ -76,8 +76,10 @@ fn shown(answer: &Envelope<TypedStatus>, forecast: Option<&StandingForecast>) ->
         Some(hold) if hold.index == index => ("holding back", hold.detail.clone()),
         _ => ("warning", warning.clone()),
     }));
-    if !status.refused.is_empty() {
-        let refused: Vec<String> = status.refused.iter().map(|(what, count)| format!("{what} {count}")).collect();
+    // Messages to a machine that is down are dropped, which is no refusal. The JSON and the metrics count them.
+    let refused = status.refused.iter().filter(|(what, _)| *what != "mesh_dropped");
+    let refused: Vec<String> = refused.map(|(what, count)| format!("{what} {count}")).collect();
+    if !refused.is_empty() {
         pairs.push(("refused", refused.join(", ")));
     }
     table::pairs(&pairs)

@@ -100,6 +100,7 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
 pub(super) fn deleted(row: &VolumeRow) -> String {
     match row.state.as_str() {
         VOLUME_AWAITED => format!("removed volume {}, which awaited its data", row.name),
+        "given up" => format!("deleted the earlier data of volume {} from {}; no task used it", row.name, row.machine),
         _ => format!("deleted volume {} from {}", row.name, row.machine),
     }
 }

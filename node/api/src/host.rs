@@ -119,6 +119,13 @@ impl Host for Api {
         })
     }
 
+    fn image_volumes<'a>(self: Arc<Self>, namespace: &'a str, image: &'a str) -> BoxFuture<'a, Option<Vec<String>>> {
+        Box::pin(async move {
+            let api = Shared::of_daemon(self, namespace, "forecast").with_own_images().ok()?;
+            crate::apps::image_volumes::declared_volumes(api, image.into()).await.1
+        })
+    }
+
     fn remove_drill_copy<'a>(self: Arc<Self>, namespace: &'a str, copy: &'a str) -> Answer<'a, ()> {
         Box::pin(async move { drill::remove_copy(&Shared::of_daemon(self, namespace, drill::AUTHOR), copy).await })
     }

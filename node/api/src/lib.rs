@@ -49,6 +49,7 @@
 //! | `dashboard` | The dashboard's files, its overview and its forecasts |
 //! | `foresee` | The request and the result of a forecast, and the child process that computes it |
 //! | `host` | What the API does for the workers |
+//! | `findings` | The list of what is wrong or unsafe |
 //! | `forecast` | The standing forecast |
 //! | `dependents` | The users of an object that is about to be removed |
 //! | `volume_restores` | Restores of volumes, also of those whose machine is down |
@@ -69,6 +70,7 @@ mod dashboard;
 mod dependents;
 mod docker;
 mod files;
+mod findings;
 mod forecast;
 pub mod foresee;
 mod forwarding;

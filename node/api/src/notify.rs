@@ -69,12 +69,13 @@ pub async fn add(
     // Older peers would reject the name of the secret.
     let feature = format!("{} {name}", Target::NAME);
     api.handle.request(Request::RequireProtocol { protocol: PROTOCOL_POOL, feature }).await?;
-    if body.helo.is_some() {
-        api.handle.request(Request::RequireProtocol { protocol: PROTOCOL_TRUST, feature: "--helo".into() }).await?;
+    if let Some(feature) = body.helo.as_ref().map(|_| "--helo").or(body.heartbeat_ms.map(|_| "a heartbeat")) {
+        api.handle.request(Request::RequireProtocol { protocol: PROTOCOL_TRUST, feature: feature.into() }).await?;
     }
     let id = random().map(u64::from_be_bytes).map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;
     let of_scope = scope.clone();
-    let target = api.read(move |view| Target::new(&view, &of_scope, id, kind, destination)).await?;
+    let mut target = api.read(move |view| Target::new(&view, &of_scope, id, kind, destination)).await?;
+    target.heartbeat_ms = body.heartbeat_ms;
     api.secrets.put(target.secret.clone(), Some(value)).await?;
     if let Err(error) =
         api.handle.submit(ClientRequest::Setting(SettingChange::add(api.user(), &scope, &name, &target))).await

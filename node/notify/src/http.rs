@@ -16,6 +16,7 @@ const DISCORD_BYTES_MAX: usize = 2_000;
 pub async fn send(client: &Client, target: &NotifyBody, message: &NotifyMessage) -> Result<(), Error> {
     let json = |value: serde_json::Value| request(target, value.to_string()).header("content-type", "application/json");
     let request = match target.kind {
+        _ if target.heartbeat_ms.is_some() => request(target, String::new()),
         NotifyKind::Slack => {
             let escape = |line: &str| line.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
             let text = body(message, TEXT_BYTES_MAX, escape);
@@ -47,7 +48,8 @@ pub async fn send(client: &Client, target: &NotifyBody, message: &NotifyMessage)
 
 /// A request to the target, with its credentials.
 pub fn request(target: &NotifyBody, content: String) -> Request {
-    let request = Request::post(&target.url, content);
+    let request =
+        if target.heartbeat_ms.is_some() { Request::get(&target.url) } else { Request::post(&target.url, content) };
     match (&target.user, &target.password) {
         (Some(user), password) => {
             let pair = format!("{user}:{}", password.as_deref().unwrap_or_default());

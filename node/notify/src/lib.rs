@@ -15,6 +15,7 @@ use rialto_operations::notify::{NotifyBody, NotifyKind, NotifyMessage};
 
 /// The maximum length of a URL, a user name and a password, in bytes.
 const FIELD_BYTES_MAX: usize = 4 << 10;
+const HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 5_000..=86_400_000;
 
 /// Checks a new target, and returns the part of its destination that is not secret. A server that cannot be reached now
 /// is no error, but an address that the client's guard refuses is.
@@ -24,6 +25,9 @@ pub async fn check(client: Client, target: &NotifyBody) -> Result<String, Error>
         if value.is_some_and(|value| value.is_empty() || value.len() > FIELD_BYTES_MAX) {
             return Err(Error::Invalid(format!("the {name} must be 1 to {FIELD_BYTES_MAX} bytes long")));
         }
+    }
+    if target.heartbeat_ms.is_some_and(|ms| !HEARTBEAT_MS.contains(&ms) || target.kind != NotifyKind::Webhook) {
+        return Err(Error::Invalid("a heartbeat is a webhook with an interval from 5 s to a day".into()));
     }
     let client = trusting(client, target)?;
     let (authority, destination) = match target.kind {
@@ -91,8 +95,8 @@ fn body(message: &NotifyMessage, bytes_max: usize, escape: impl Fn(&str) -> Stri
     let cluster: String = message.cluster.chars().take(8).collect();
     let footer = escape(&format!("Cluster {cluster}, sent by {}, message {}", message.sender, message.id));
     let (mut text, room) = (String::new(), bytes_max.saturating_sub(footer.len() + "and 1000 more\n".len()));
-    for (index, event) in message.events.iter().enumerate() {
-        let line = escape(&event.line()) + "\n";
+    for (index, line) in message.lines().iter().enumerate() {
+        let line = escape(line) + "\n";
         if text.len() + line.len() > room {
             text += &format!("and {} more\n", message.events.len() - index);
             break;

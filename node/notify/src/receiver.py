@@ -35,6 +35,11 @@ class Webhook(BaseHTTPRequestHandler):
         self.send_response(500 if self.path.startswith("/broken") else 204)
         self.end_headers()
 
+    def do_GET(self) -> None:
+        show({"get": self.path})
+        self.send_response(204)
+        self.end_headers()
+
     def log_message(self, format: str, *args: object) -> None:
         pass
 

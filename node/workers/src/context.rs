@@ -129,6 +129,9 @@ pub trait Host: Send + Sync + 'static {
     /// Opens a session that reads a directory of this machine, which is laid out like a volume's.
     fn read_directory(&self, root: &Path) -> std::io::Result<Box<dyn Duplex>>;
 
+    /// The paths that an image declares as volumes. `None` if no machine that answers has the image.
+    fn image_volumes<'a>(self: Arc<Self>, namespace: &'a str, image: &'a str) -> BoxFuture<'a, Option<Vec<String>>>;
+
     /// Runs the drill of an app, and reports its result. It fails only if it reports nothing.
     fn run_scheduled_drill<'a>(self: Arc<Self>, namespace: &'a str, app: &'a str) -> Answer<'a, ()>;
 

@@ -5,8 +5,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rialto_node_proxy::counters::{Counters, LATENCY_BOUNDS_MS, RouteCounters};
-use rialto_node_runner::{Failure, Name, succeeded, supervise};
+use rialto_node_runner::{Failure, Name, OrClosed, succeeded, supervise};
+use rialto_operations::findings::RouteWatch;
 use rialto_protocol::api::RouteTraffic;
+use rialto_protocol::event::ClientRequest;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -44,15 +46,33 @@ pub(crate) fn start(context: &Arc<Context>) {
 async fn sample(context: &Context) -> Result<(), Failure> {
     let Some(proxy) = &context.proxy else { return Ok(()) };
     let mut status = proxy.status();
+    let mut watch = RouteWatch::default();
     succeeded();
     while status.wait_for(|status| status.is_running).await.is_ok() {
         if let Some(counters) = proxy.counters().await {
+            watch = report_errors(context, watch, &counters).await?;
             context.recent_traffic.add(counters);
             succeeded();
         }
         tokio::time::sleep(INTERVAL).await;
+        if !status.borrow().is_running {
+            watch = report_errors(context, watch, &Counters::default()).await?;
+        }
     }
     Ok(())
+}
+
+/// Tells the cluster when a route begins or ceases to answer with errors.
+async fn report_errors(context: &Context, mut watch: RouteWatch, counters: &Counters) -> Result<RouteWatch, Failure> {
+    let me = context.me;
+    let totals = counters.routes.iter().map(|(id, route)| (id.clone(), route.responses)).collect();
+    let stepped = context.handle.read(move |brain, now| (watch.step(&brain.view(now), me, now.ms, totals), watch));
+    let (reports, watch) = stepped.await.or_closed()?;
+    for report in reports {
+        // A full disk would delay the reply. The next sample repeats a report that is missing.
+        let _ = tokio::time::timeout(INTERVAL, context.handle.submit(ClientRequest::Setting(report))).await;
+    }
+    Ok(watch)
 }
 
 impl Samples {

@@ -111,6 +111,11 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     if let Some(entry) = level.remove("drill") {
         super::drill::read(reader, entry.value, &join(path, "drill"), service);
     }
+    if let Some(entry) = level.remove("accept") {
+        let mut options = service.options().clone();
+        options.accept = super::accept::of_service(reader, entry.value, path);
+        service.set_options(options);
+    }
     if let Some(entry) = level.remove("keeps_machine") {
         let mut options = service.options().clone();
         let path = join(path, "keeps_machine");

@@ -15,6 +15,7 @@
 #[macro_use(build)]
 extern crate rialto_data;
 
+mod accept;
 mod auto_resources;
 mod autoscale;
 pub mod build;

@@ -37,14 +37,33 @@ pub fn of_volume(reader: &mut Reader, mut level: Entries, key: &str, path: &str,
         sync_always: scalar(reader, &mut level, path, "sync", always).unwrap_or(false),
         snapshots: level.remove("snapshots").and_then(|one| snapshots(reader, one.value, &join(path, "snapshots"))),
         backup: level.remove("backup").and_then(|one| backup(reader, one.value, &join(path, "backup"))),
+        accept: level.remove("accept").map(|one| super::accept::of_volume(reader, one.value, path)).unwrap_or_default(),
     });
     let size = || block_size_fault(&options, reader.volume_sizes.get(named).copied()).map(|fault| ("size", fault));
     if let Some((key, message)) = options.fault().or_else(size) {
         reader.error(places.get(key).copied().unwrap_or(first_place), &join(path, key), message);
     }
-    if reader.volume_options.insert(named.clone(), options.clone()).is_some_and(|other| other != options) {
+    let earlier = reader.volume_options.entry(named.clone()).or_default();
+    if !add_options(earlier, options) {
         reader.error(first_place, path, "another entry has the same name and other options; set them only once");
     }
+}
+
+/// Adds the options of a further entry with the same name. Returns false if the entries contradict each other.
+fn add_options(all: &mut VolumeOptions, more: VolumeOptions) -> bool {
+    fn add<T: Default + PartialEq>(all: &mut T, more: T) -> bool {
+        if *all == T::default() {
+            *all = more;
+            return true;
+        }
+        more == T::default() || more == *all
+    }
+    all.sync_always |= more.sync_always;
+    all.accept.extend(more.accept);
+    add(&mut all.copies, more.copies)
+        && add(&mut all.min_copies, more.min_copies)
+        && add(&mut all.snapshots, more.snapshots)
+        && add(&mut all.backup, more.backup)
 }
 
 /// Gives a service the options of the volumes that it mounts.

@@ -3,15 +3,19 @@
 use super::keys::Level;
 use super::quantity::shown;
 
+const ON_THE_VOLUME: &str = "set it in the top-level volumes, as in `volumes: {data: {x-rialto: {copies: 2}}}`";
+
 /// The message and hint for a key that the specification does not allow in this mapping.
 pub fn unknown(level: &Level, key: &str) -> (String, Option<String>) {
     if key.starts_with("x-rialto") && level.key("x-rialto").is_none() {
-        return (
-            "x-rialto is allowed only in a service or a volume".into(),
-            Some("move it next to the service's image key".into()),
-        );
+        let hint = match level.name {
+            "a mount" | "volume" | "bind" => ON_THE_VOLUME,
+            _ => "move it next to the service's image key",
+        };
+        return ("x-rialto is allowed only in a service or a volume".into(), Some(hint.into()));
     }
     let hint = match (level.name, key) {
+        ("x-rialto" | "a volume", "copies" | "min_copies" | "backup" | "snapshots") => ON_THE_VOLUME.into(),
         ("reservations", "pids") => "move it under limits; processes cannot be reserved".into(),
         ("limits", "devices") => "move it under reservations; devices cannot be limited".into(),
         _ => {

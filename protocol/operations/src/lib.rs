@@ -3,6 +3,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | [`audit`] | The entries of the audit log |
+//! | [`findings`] | The one list of what is wrong or unsafe, and the override file that cures an app |
 //! | [`forecast`] | The standing forecast |
 //! | [`forwarding`] | The receivers of logs |
 //! | [`gathered`] | Responses that name the machines that did not answer |
@@ -14,6 +15,7 @@
 //! | [`upgrade`] | The upgrade of one machine at a time |
 
 pub mod audit;
+pub mod findings;
 pub mod forecast;
 pub mod gathered;
 pub mod notify;

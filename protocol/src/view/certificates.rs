@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{FOR_ADMINS, Reach, Trouble, View};
+use super::{FOR_ADMINS, Finding, Reach, View};
 use crate::api::{AcmeStatus, RouteCertificate, listed};
 use crate::base::ids::AppId;
 use crate::base::order::OrderBy;
@@ -15,8 +15,6 @@ use crate::model::route_names;
 use crate::steward::certificates::{Limit, Need, Next, Planner, Stored, Wildcard};
 use crate::wire::PROTOCOL_TRUST;
 
-/// The maximum number of warnings about certificates in the cluster's status.
-const WARNINGS_MAX: usize = 5;
 /// The earliest warning about a user's certificate, before its expiry, in ms.
 const EXPIRING_MS: u64 = 30 * 86_400_000;
 
@@ -207,35 +205,19 @@ impl<'a> View<'a> {
         reports.filter_map(|one| Some((one.app.namespace.clone(), one.host, one.expires?))).collect()
     }
 
-    /// Warnings about certificates that are missing, wrong or about to expire.
-    pub(super) fn certificate_warnings(&self, reach: Reach) -> Vec<String> {
+    /// The certificates that are missing, wrong or about to expire.
+    pub(super) fn certificate_findings(&self, reach: Reach) -> Vec<Finding> {
         let mut reports = self.certificate_reports(self.only(reach));
         // A certificate that is about to expire comes first.
         reports.order_by_key(|one| one.expires.unwrap_or(u64::MAX));
-        let (mut groups, mut others): (Vec<(String, Vec<String>)>, Vec<String>) = Default::default();
-        for Report { host, app, problem, .. } in reports {
-            let Some(Problem::Warning(problem)) = problem else { continue };
-            let host = self.titled(&app.namespace, host);
-            match groups.iter().position(|(known, _)| *known == problem) {
-                Some(index) => groups[index].1.push(host),
-                None if groups.len() < WARNINGS_MAX => groups.push((problem, vec![host])),
-                None => others.push(host),
-            }
-        }
-        groups.extend((!others.is_empty()).then(|| ("see `rialto route ls`".into(), others)));
-        groups.into_iter().map(|(problem, hosts)| format!("the certificate for {}: {problem}", listed(hosts))).collect()
-    }
-
-    /// The certificates that are missing, wrong or about to expire, in all namespaces.
-    pub(super) fn certificate_troubles(&self) -> Vec<Trouble> {
-        let trouble = |Report { host, app, expires, problem, .. }| {
+        let finding = |Report { host, app, expires, problem, .. }| {
             let Some(Problem::Warning(problem)) = problem else { return None };
             let text = format!("the certificate for {host}: {problem}");
-            let mut trouble = Trouble::new(Trouble::CERTIFICATE_EXPIRING, Some(&app.namespace), host, text);
-            trouble.stage = expires.is_some_and(|at| at <= self.cluster_time()).into();
-            Some(trouble)
+            let mut finding = Finding::new(Finding::CERTIFICATE_EXPIRING, Some(&app.namespace), host, text);
+            finding.stage = expires.is_some_and(|at| at <= self.cluster_time()).into();
+            Some(finding.in_app(&app.name))
         };
-        self.certificate_reports(None).into_iter().filter_map(trouble).collect()
+        reports.into_iter().filter_map(finding).collect()
     }
 
     fn certificate_reports(&self, only: Option<&str>) -> Vec<Report<'a>> {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{Reach, Retention, View};
+use super::{Retention, View};
+use crate::api::findings::Finding;
 use crate::api::{ClusterBackupRow, ClusterBackupStatus};
 use crate::base::ids::PeerId;
 use crate::base::time::rfc3339;
@@ -117,18 +118,22 @@ impl View<'_> {
         }))
     }
 
-    /// Warnings about a backup that has failed, is overdue or is incomplete. Only cluster administrators get them.
-    pub(super) fn cluster_backup_warnings(&self, reach: Reach) -> Vec<String> {
-        let Some(status) = self.only(reach).is_none().then(|| self.cluster_backup()).flatten() else {
-            return Vec::new();
-        };
+    /// A backup of the cluster that has failed, is overdue or is incomplete.
+    pub(super) fn cluster_backup_findings(&self) -> Vec<Finding> {
+        let Some(status) = self.cluster_backup() else { return Vec::new() };
         let last =
             status.last.as_ref().map_or("there is none yet".into(), |last| format!("the last is of {}", last.taken_at));
         let failed = status.error.map(|error| format!("the backup of the cluster fails: {error}"));
         let overdue = status.overdue.then(|| format!("the backup of the cluster is overdue; {last}"));
         let flawed =
             status.last.and_then(|last| last.warning).map(|text| format!("the last backup of the cluster: {text}"));
-        [failed, overdue, flawed].into_iter().flatten().collect()
+        let finding = |(text, is_quiet): (Option<String>, bool)| {
+            let kind = if is_quiet { Finding::BACKUP_MISSING } else { Finding::BACKUP_FAILED };
+            let mut finding = Finding::new(kind, None, "cluster", text?).cured_by("see `rialto backups status`");
+            finding.is_quiet = is_quiet;
+            Some(finding)
+        };
+        [(overdue, false), (failed, false), (flawed, true)].into_iter().filter_map(finding).collect()
     }
 
     /// The shipped content of all namespaces, and with `with_images` also their imported and built images.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Reach, View};
+use crate::api::findings::Finding;
 use crate::api::listed;
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::{rules, volumes};
@@ -119,13 +120,14 @@ impl View<'_> {
     }
 
     /// For each namespace, a warning if it exceeds its disk limit, and one that names the tasks that were killed.
-    pub(super) fn disk_limit_warnings(&self, reach: Reach) -> Vec<String> {
+    pub(super) fn disk_limit_findings(&self, reach: Reach) -> Vec<Finding> {
         let index = self.brain.index();
         let namespaces = index.namespaces.iter().map(|namespace| namespace.name.as_str());
         let limited = namespaces.filter(|name| index.disk_limit(name).is_some());
         let mut warnings = Vec::new();
         for namespace in limited.filter(|name| self.only(reach).is_none_or(|only| only == *name)) {
-            warnings.extend(rules::disk_excess(&self.brain.env, namespace));
+            let finding = |text| Finding::new(Finding::DISK_LIMIT, Some(namespace), namespace, text);
+            warnings.extend(rules::disk_excess(&self.brain.env, namespace).map(finding));
             let view = self.in_namespace(namespace);
             let killed = view.claims_within(Reach::Namespace).filter(|entry| {
                 let is_recent = |at: u64| self.now.wall.saturating_sub(at) < KILLED_SHOWN_MS;
@@ -135,7 +137,10 @@ impl View<'_> {
             });
             let tasks: BTreeSet<String> = killed.map(|entry| entry.claim.task.to_string()).collect();
             if !tasks.is_empty() {
-                warnings.push(format!("the disk limit of namespace {namespace} recently stopped {}", listed(tasks)));
+                warnings.push(finding(format!(
+                    "the disk limit of namespace {namespace} recently stopped {}",
+                    listed(tasks)
+                )));
             }
         }
         warnings

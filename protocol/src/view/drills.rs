@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{Reach, Trouble, View};
-use crate::api::DrillStatus;
+use super::findings::is_lasting;
+use super::{Finding, Reach, View};
+use crate::api::{DrillStatus, VolumeBackupStatus};
 use crate::base::ids::{AppId, PeerId};
 use crate::base::time::rfc3339;
 use crate::model::AppSpec;
@@ -12,8 +13,9 @@ use crate::model::namespace::cli_for;
 use crate::steward::cron::{LATE_MS, next_run};
 use crate::wire::PROTOCOL_TRUST;
 
-/// The most warnings about drills in a status.
-const WARNINGS_MAX: usize = 20;
+const DAY_MS: u64 = 86_400_000;
+/// How long a drill proves the backups of its app. A quarterly schedule is enough.
+const PROOF_MS: u64 = 100 * DAY_MS;
 
 /// What this peer must do about drills. Each app is given by its namespace and its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -113,25 +115,36 @@ impl View<'_> {
         }))
     }
 
-    fn drill_warning(&self, drill: &DrillStatus) -> Option<String> {
-        let app = self.titled(&drill.namespace, drill.app.clone());
-        let error = drill.error.as_ref()?;
-        let cli = cli_for(&drill.namespace);
-        Some(format!("the last drill of {app} failed: {error}; `{cli} app drill {}` runs another", drill.app))
-    }
-
-    /// Describes the drills that failed.
-    pub(super) fn drill_warnings(&self, drills: &[DrillStatus]) -> Vec<String> {
-        drills.iter().filter_map(|drill| self.drill_warning(drill)).take(WARNINGS_MAX).collect()
-    }
-
-    /// A failed drill counts as a failed backup. Its subject ends with a slash, unlike the name of any volume.
-    pub(super) fn drill_troubles(&self) -> Vec<Trouble> {
-        let trouble = |drill: &DrillStatus| {
-            let text = self.in_namespace(&drill.namespace).drill_warning(drill)?;
-            Some(Trouble::new(Trouble::BACKUP_FAILED, Some(&drill.namespace), format!("{}/", drill.app), text))
-        };
-        self.drill_statuses(Reach::Cluster).iter().filter_map(trouble).collect()
+    /// The apps whose last drill has failed, and those whose backups no drill has restored lately.
+    pub(super) fn drill_findings(&self, reach: Reach, backups: &[VolumeBackupStatus]) -> Vec<Finding> {
+        let drills = self.drill_statuses(reach);
+        let mut all = Vec::new();
+        for DrillStatus { namespace, app, error, .. } in &drills {
+            let Some(error) = error else { continue };
+            let text = format!("the last drill of {app} failed: {error}");
+            // A failed drill counts as a failed backup. Its subject ends with a slash, unlike the name of any volume.
+            let finding = Finding::new(Finding::BACKUP_FAILED, Some(namespace), format!("{app}/"), text).in_app(app);
+            all.push(finding.cured_by(format!("`{} app drill {app}` runs another", cli_for(namespace))));
+        }
+        let saved = backups.iter().filter(|backup| backup.age_ms.is_some());
+        let saved: BTreeSet<(&str, &str)> = saved.map(|backup| (&*backup.namespace, &*backup.volume)).collect();
+        let apps = self.apps_within(reach).take_while(|_| !saved.is_empty());
+        for (AppId { namespace, name, .. }, document) in apps.filter(|(_, document)| is_lasting(document)) {
+            let drill = drills.iter().find(|drill| (&drill.namespace, &drill.app) == (namespace, name));
+            let age_ms = drill.and_then(|drill| drill.age_ms);
+            let is_settled = age_ms.is_some_and(|ms| ms < PROOF_MS)
+                || drill.is_some_and(|drill| drill.error.is_some())
+                || document.spec.services.values().any(|service| service.accepts(Finding::BACKUP_UNPROVEN));
+            let is_saved = |volume: &String| saved.contains(&(namespace.as_str(), volume.as_str()));
+            if is_settled || !self.in_namespace(namespace).volumes_of_app(name).iter().any(is_saved) {
+                continue;
+            }
+            let since = age_ms.map_or("yet".into(), |ms| format!("for {} days", ms / DAY_MS));
+            let text = format!("no drill has restored {name} {since}");
+            let finding = Finding::new(Finding::BACKUP_UNPROVEN, Some(namespace), name, text).in_app(name);
+            all.push(finding.cured_by(format!("`{} app drill {name}` proves its backups", cli_for(namespace))));
+        }
+        all
     }
 
     /// This peer's duties in all namespaces. `None` if the cluster has never had a drill or a schedule.

@@ -1,7 +1,9 @@
 //! Reports services that are restarted again and again although they succeed.
 
-use super::{Reach, View};
+use super::findings::of_service;
+use super::{Finding, View};
 use crate::base::order::OrderBy;
+use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::model::app::RESTARTED_AFTER_SUCCESS;
 use crate::model::{ClaimState, Restart};
@@ -31,23 +33,14 @@ fn keeps_succeeding(claims: &[ClaimEntry], revision: impl FnOnce() -> u64, now_w
 }
 
 impl View<'_> {
-    /// One warning that names the services whose tasks keep exiting with code 0.
-    pub(super) fn exit_warning(&self, reach: Reach) -> Option<String> {
-        const NAMES_MAX: usize = 10;
-        let mut names = self.services_within(reach).filter_map(|(document, name)| {
-            let service = document.spec.services.get(name)?;
-            let slots = self.brain.index().slots(&document.app, name)?;
-            let loops = service.restart == Restart::Always
-                && service.replicas > 0
-                && slots.values().any(|claims| keeps_succeeding(claims, || service.revision(), self.now.wall));
-            loops.then(|| self.titled(&document.app.namespace, format!("{}.{name}", document.app.name)))
-        });
-        let mut shown: Vec<String> = names.by_ref().take(NAMES_MAX).collect();
-        if let more @ 1.. = names.count() {
-            shown.push(format!("{more} more"));
-        }
-        let verb = if shown.len() == 1 { "keeps" } else { "keep" };
-        (!shown.is_empty())
-            .then(|| format!("{} {verb} exiting with code 0: {RESTARTED_AFTER_SUCCESS}", shown.join(", ")))
+    /// A service whose tasks keep exiting with code 0.
+    pub(super) fn exit_finding(&self, document: &Document, name: &str) -> Option<Finding> {
+        let service = document.spec.services.get(name)?;
+        let slots = self.brain.index().slots(&document.app, name)?;
+        let loops = service.restart == Restart::Always
+            && service.replicas > 0
+            && slots.values().any(|claims| keeps_succeeding(claims, || service.revision(), self.now.wall));
+        let text = |service: &str| format!("{service} keeps exiting with code 0");
+        loops.then(|| of_service(Finding::TASK_EXITING, &document.app, name, text).cured_by(RESTARTED_AFTER_SUCCESS))
     }
 }

@@ -1,15 +1,13 @@
-//! Reports schedules whose latest run has failed, and failed jobs that other services depend on.
+//! Reports schedules whose latest run has failed, and failed jobs.
 
 use crate::api::{AppList, Apps, FailedRun};
-use crate::brain::revision_of;
+use crate::brain::{revision_of, steward};
 use crate::ledger::Document;
 use crate::model::namespace::cli_for;
 use crate::model::{Claim, Condition, Outcome};
 use crate::steward::last_run::last_result;
-use crate::view::{Reach, View, is_apart};
-
-/// Maximum number of jobs with their own warning.
-const WARNINGS_MAX: usize = 10;
+use crate::view::findings::of_service;
+use crate::view::{Finding, View, is_apart};
 
 impl View<'_> {
     /// Like [`View::apps`], with the failed runs of their schedules.
@@ -45,26 +43,45 @@ impl View<'_> {
         }))
     }
 
-    /// One warning for each failed schedule, and for each failed job whose success another service depends on.
-    pub(super) fn job_warnings(&self, reach: Reach) -> Vec<String> {
-        let mut warnings = self.services_within(reach).filter_map(|(document, name)| {
-            let app = &document.app;
-            let (subject, reason, task) = match self.failed_run(document, name) {
-                Some(run) => ("the last scheduled run of", run.reason, run.task),
-                None => {
-                    let outcome = failed_dependency(document, name)?;
-                    let task = format!("{}.{name}.{}", app.name, outcome.slot);
-                    ("the dependency", ending(outcome.exit_code, outcome.reason.as_deref()), task)
-                }
-            };
-            let (job, cli) = (self.titled(&app.namespace, format!("{}.{name}", app.name)), cli_for(&app.namespace));
-            Some(format!("{subject} {job} failed ({reason}); see `{cli} logs {task}`"))
-        });
-        let mut shown: Vec<String> = warnings.by_ref().take(WARNINGS_MAX).collect();
-        if let more @ 1.. = warnings.count() {
-            shown.push(format!("further jobs that have failed: {more}; see `rialto ps -A --all`"));
+    /// A job that has failed, or whose latest scheduled or requested run has.
+    pub(super) fn job_finding(&self, document: &Document, name: &str) -> Option<Finding> {
+        let app = &document.app;
+        let spec = &document.spec.services[name];
+        let failure = |what: &str, reason: &str, task: &str| {
+            of_service(Finding::JOB_FAILED, app, name, |job| format!("{what} {job} failed ({reason})"))
+                .cured_by(format!("see `{} logs {task}`", cli_for(&app.namespace)))
+        };
+        if spec.schedule.is_some() {
+            let run = self.failed_run(document, name)?;
+            return Some(failure("the last scheduled run of", &run.reason, &run.task));
         }
-        shown
+        let needed = failed_dependency(document, name);
+        let (revision, outcomes) = (revision_of(document, name, spec), || document.outcomes_of(name));
+        let run_of = |outcome: &Outcome| crate::steward::array::parts(&outcome.slot).0.map(String::from);
+        let latest = outcomes().filter(|outcome| is_apart(&outcome.slot)).max_by_key(|outcome| outcome.ended_at);
+        let latest = latest.and_then(run_of);
+        let counts = |outcome: &Outcome| match is_apart(&outcome.slot) {
+            true => run_of(outcome) == latest,
+            // A later requested run replaces the result of the job's own tasks.
+            false => latest.is_none() && spec.replicas > 0,
+        };
+        let failed = outcomes().filter(|outcome| outcome.exit_code != Some(0) && counts(outcome));
+        let outcome = needed.or(failed.max_by_key(|outcome| outcome.revision == revision))?;
+        let is_outdated = !is_apart(&outcome.slot) && outcome.revision != revision;
+        // The new revision runs the slot again, and its outcome then replaces this one.
+        let runs_again = || {
+            let wanted = steward::shown_slots(&self.brain.env, app, document, name, spec);
+            spec.is_batch() && wanted.contains(&outcome.slot)
+        };
+        if is_outdated && !runs_again() {
+            return None;
+        }
+        let reason = ending(outcome.exit_code, outcome.reason.as_deref());
+        let what = if needed.is_some() { "the dependency" } else { "the job" };
+        let mut finding = failure(what, &reason, &format!("{}.{name}.{}", app.name, outcome.slot));
+        finding.stage = outcome.revision;
+        finding.is_uncertain = is_outdated;
+        Some(finding)
     }
 }
 

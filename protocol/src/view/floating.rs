@@ -141,7 +141,7 @@ impl View<'_> {
     }
 
     /// The machines that could take an address now.
-    fn floating_candidates(&self, address: Ipv4Addr) -> impl Iterator<Item = (PeerId, &Report)> {
+    pub(super) fn floating_candidates(&self, address: Ipv4Addr) -> impl Iterator<Item = (PeerId, &Report)> {
         self.floating_reports(address).filter(|(peer, report)| {
             let machine = self.brain.index().machines.get(peer);
             let is_running = machine.is_some_and(|one| one.restarting_until.is_none() && !one.switched_off);

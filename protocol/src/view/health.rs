@@ -2,16 +2,16 @@
 
 use crate::base::ids::AppId;
 use crate::brain::steward;
+use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
+use crate::model::format::count;
 use crate::model::health::OnUnhealthy;
 use crate::model::namespace::cli_for;
 use crate::model::{ClaimState, ServiceSpec};
 use crate::steward::unhealthy::{Next, is_unhealthy};
 use crate::view::explain::TASKS_MAX;
-use crate::view::{Reach, View};
-
-/// Maximum number of services with their own warning.
-const WARNINGS_MAX: usize = 10;
+use crate::view::findings::of_service;
+use crate::view::{Finding, View};
 
 impl View<'_> {
     fn unhealthy(&self, app: &AppId, service: &str) -> impl Iterator<Item = &ClaimEntry> {
@@ -19,36 +19,22 @@ impl View<'_> {
         claims.filter(|entry| is_unhealthy(entry) && self.absence(entry).is_none())
     }
 
-    /// One warning for each service with unhealthy tasks.
-    pub(super) fn health_warnings(&self, reach: Reach) -> Vec<String> {
-        let mut warnings = self.services_within(reach).filter_map(|(document, name)| {
-            let tasks = match self.unhealthy(&document.app, name).count() {
-                0 => return None,
-                1 => "1 unhealthy task".to_string(),
-                count => format!("{count} unhealthy tasks"),
-            };
-            let service = format!("{}.{name}", document.app.name);
-            let namespace = &document.app.namespace;
-            let (titled, cli) = (self.titled(namespace, service.clone()), cli_for(namespace));
-            Some(format!("{titled} has {tasks}; see `{cli} explain {service}`"))
-        });
-        let mut shown: Vec<String> = warnings.by_ref().take(WARNINGS_MAX).collect();
-        if let more @ 1.. = warnings.count() {
-            shown.push(format!("further services with unhealthy tasks: {more}; see `rialto ps -A`"));
-        }
-        shown
+    /// A service with unhealthy tasks.
+    pub(super) fn health_finding(&self, document: &Document, name: &str) -> Option<Finding> {
+        let app = &document.app;
+        let unhealthy = Some(self.unhealthy(app, name).count() as u64).filter(|tasks| *tasks > 0)?;
+        let text = |service: &str| format!("{service} has {}", count(unhealthy, "unhealthy task"));
+        let cure = format!("see `{} explain {}.{name}`", cli_for(&app.namespace), app.name);
+        Some(of_service(Finding::TASK_FAILING, app, name, text).cured_by(cure))
     }
 
-    /// One warning for each service whose running tasks have lately lost processes for lack of memory.
-    pub(super) fn memory_warnings(&self, reach: Reach) -> Vec<String> {
-        let warnings = self.services_within(reach).filter_map(|(document, name)| {
-            let mut entries = self.brain.index().slots(&document.app, name)?.values().flatten();
-            let is_hit = |entry: &&ClaimEntry| entry.claim.oom_killed && entry.claim.state == ClaimState::Running;
-            let task = &entries.find(|entry| is_hit(entry) && self.is_up_now(&entry.owner))?.claim.task;
-            let task = self.titled(&task.app.namespace, task.to_string());
-            Some(format!("{task} runs out of memory, and the kernel kills its processes; give it more memory"))
-        });
-        warnings.take(WARNINGS_MAX).collect()
+    /// A service whose running tasks have lately lost processes for lack of memory.
+    pub(super) fn memory_finding(&self, document: &Document, name: &str) -> Option<Finding> {
+        let mut entries = self.brain.index().slots(&document.app, name)?.values().flatten();
+        let is_hit = |entry: &&ClaimEntry| entry.claim.oom_killed && entry.claim.state == ClaimState::Running;
+        let task = &entries.find(|entry| is_hit(entry) && self.is_up_now(&entry.owner))?.claim.task;
+        let text = |_: &str| format!("{task} runs out of memory, and the kernel kills its processes");
+        Some(of_service(Finding::OUT_OF_MEMORY, &document.app, name, text).cured_by("give it more memory"))
     }
 
     /// Describes a service's unhealthy tasks, or only the one in `slot`, and the steward's policy for them.

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::findings::of_service;
 use super::shipped::ring_of;
 use super::{ImageUses, Reach, View};
+use crate::api::findings::Finding;
 use crate::api::listed;
 use crate::base::ids::PeerId;
 use crate::brain::rules;
@@ -14,9 +16,6 @@ pub use crate::model::images::ImageBuild;
 use crate::model::images::{built_repository, digest_of, tag_of, without_digest};
 use crate::model::shipped::{COPIES, is_shipped};
 use crate::wire::PROTOCOL_POOL;
-
-/// The maximum number of warnings about images that no reachable machine has.
-const WARNINGS_MAX: usize = 10;
 
 /// This machine's part in storing the images of one namespace.
 #[derive(Clone, Debug, Default)]
@@ -193,7 +192,7 @@ impl View<'_> {
     }
 
     /// Warnings about the services that cannot start a task, because only unreachable machines have their image.
-    pub(super) fn image_remarks(&self, reach: Reach) -> Vec<String> {
+    pub(super) fn image_findings(&self, reach: Reach) -> Vec<Finding> {
         let env = &self.brain.env;
         if self.brain.index().images.values().flat_map(BTreeMap::keys).all(|peer| rules::is_reachable(env, peer)) {
             return Vec::new();
@@ -201,17 +200,18 @@ impl View<'_> {
         let remarks = self.services_within(reach).filter_map(|(document, name)| {
             let stranded = self.is_active(document, name).then(|| rules::stranded_image(env, &document.app, name));
             let (image, holders) = stranded.flatten()?;
-            let service = self.titled(&document.app.namespace, format!("{}.{name}", document.app.name));
             let (what, remedy) = match is_shipped(&image) {
                 true => ("its shipped files".into(), "deploy the app again"),
                 false => (format!("its image {image}"), "import the image again"),
             };
             let machines = self.brain.state().machine_names(&holders);
-            Some(format!(
-                "{service} cannot start tasks: only unreachable machines have {what} ({machines}); bring one back, or \
-                 {remedy}"
-            ))
+            let text = |service: &str| {
+                format!("{service} cannot start tasks: only unreachable machines have {what} ({machines})")
+            };
+            let mut finding = of_service(Finding::TASK_BLOCKED, &document.app, name, text);
+            finding.cause = self.lost_machine(holders.into_iter());
+            Some(finding.cured_by(format!("bring one back, or {remedy}")))
         });
-        remarks.take(WARNINGS_MAX).collect()
+        remarks.collect()
     }
 }

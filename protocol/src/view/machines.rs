@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::api::findings::lines;
 use crate::api::{HOLD_PREFIX, HoldWarning, MachineRow, ResourceRow, Status, TypedStatus};
 use crate::base::ids::PeerId;
 use crate::base::order::OrderBy;
-use crate::brain::resources;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::{Held, Loss, Pace, State};
 use crate::model::constraint::ARCHITECTURE;
@@ -30,19 +30,20 @@ impl View<'_> {
         self.remarks_within(Reach::Cluster)
     }
 
+    /// Like [`View::remarks`], without those that concern only other apps.
+    pub fn remarks_for(&self, app: &str) -> Vec<String> {
+        let mut found = self.obstacles(Reach::Namespace);
+        found.retain(|finding| finding.namespace.is_none() || finding.apps.contains(app));
+        lines(&found, self.namespace).into_iter().chain(self.full_disks()).collect()
+    }
+
     fn remarks_within(&self, reach: Reach) -> Vec<String> {
-        let mut remarks = self.volume_remarks(reach);
-        remarks.extend(self.mirror_remarks(reach));
-        let held = self.held_back(reach);
-        if held > 0 {
-            remarks.extend(self.hold_detail(held).map(|detail| hold_warning(&detail)));
-        }
-        remarks.extend(resources::shared_ports(&self.brain.env, self.only(reach)));
-        remarks.extend(self.route_warnings(self.only(reach)));
-        remarks.extend(self.image_remarks(reach));
-        remarks.extend(self.full_disks());
-        remarks.extend(self.hardware_warnings());
-        remarks
+        lines(&self.obstacles(reach), self.namespace).into_iter().chain(self.full_disks()).collect()
+    }
+
+    pub(super) fn hold_remark(&self, reach: Reach) -> Option<String> {
+        let held = Some(self.held_back(reach)).filter(|held| *held > 0)?;
+        self.hold_detail(held).map(|detail| hold_warning(&detail))
     }
 
     /// Describes for how long and why replacements are held.
@@ -178,6 +179,9 @@ impl View<'_> {
     fn status_within(&self, reach: Reach) -> Status {
         let claims = self.claims_within(reach);
         let running = claims.filter(|entry| entry.claim.state == ClaimState::Running && self.absence(entry).is_none());
+        let mut findings = self.findings_within(reach);
+        // The driver says more about this machine's disk.
+        findings.retain(|finding| finding.machine != Some(self.brain.me()));
         Status {
             cluster_id: self.brain.config().cluster.hex(),
             machine: self.brain.state().machine_name(&self.brain.me()),
@@ -188,27 +192,7 @@ impl View<'_> {
             tasks_pending: self.pending(reach),
             holding_back: self.held_back(reach),
             holding_back_ms: self.gate_opens_ms().flatten().map(|opens_ms| opens_ms.saturating_sub(self.now.ms)),
-            warnings: self
-                .remarks_within(reach)
-                .into_iter()
-                .chain(self.health_warnings(reach))
-                .chain(self.exit_warning(reach))
-                .chain(self.memory_warnings(reach))
-                .chain(self.job_warnings(reach))
-                .chain(self.drain_warnings(reach))
-                .chain(self.disk_limit_warnings(reach))
-                .chain(self.snapshot_warnings(reach))
-                .chain(self.cluster_backup_warnings(reach))
-                .chain(self.certificate_warnings(reach))
-                .chain(self.namesakes())
-                .chain(self.floating_warnings(reach))
-                .chain(self.pool_warnings(reach))
-                .chain(self.floods())
-                .chain(self.floor_warning())
-                .chain(self.encryption_warning())
-                .chain(self.subnet_warnings())
-                .chain(self.proxy_warnings())
-                .collect(),
+            warnings: lines(&findings, self.namespace),
             refused: BTreeMap::new(),
             subnet: self.network_machines().own.map(|(_, subnet)| subnet.to_string()),
             links: Vec::new(),
@@ -227,10 +211,9 @@ impl View<'_> {
     }
 
     fn typed(&self, reach: Reach) -> TypedStatus {
-        let (mut status, volume_backups) = (self.status_within(reach), self.backup_statuses(reach));
-        status.warnings.extend(self.backup_warnings(&volume_backups));
+        let status = self.status_within(reach);
+        let volume_backups = self.backup_statuses(reach);
         let drills = self.drill_statuses(reach);
-        status.warnings.extend(self.drill_warnings(&drills));
         let detail = (status.holding_back > 0).then(|| self.hold_detail(status.holding_back)).flatten();
         let hold = detail.and_then(|detail| {
             let index = status.warnings.iter().position(|warning| *warning == hold_warning(&detail))?;
@@ -257,7 +240,7 @@ impl View<'_> {
     }
 
     /// Warnings about peers that exceed their write budget.
-    fn floods(&self) -> Vec<String> {
+    pub(super) fn floods(&self) -> Vec<String> {
         let flood = |(peer, refused): (PeerId, u64)| {
             let name = self.brain.state().machine_name(&peer);
             format!("{name} exceeds its write budget: {refused} of its recent messages were rejected and not forwarded")
@@ -272,7 +255,7 @@ impl View<'_> {
     }
 
     /// Warnings about machines that share a name.
-    fn namesakes(&self) -> Vec<String> {
+    pub(super) fn namesakes(&self) -> Vec<String> {
         let mut names: BTreeMap<&str, u32> = BTreeMap::new();
         let members = self.brain.index().machines.iter();
         for (_, machine) in members.filter(|(peer, _)| self.brain.members().state(peer) <= State::Suspect) {

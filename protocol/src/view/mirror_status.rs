@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Reach, View};
+use crate::api::findings::Finding;
 use crate::api::plan::CROSSING_COST;
 use crate::api::{
     COPY_IN_SYNC, CopyRow, MIRROR_BLOCKED, MIRROR_DEGRADED, MIRROR_HEALTHY, MIRROR_RESYNCING, MirrorStatus, ScrubRow,
@@ -22,8 +23,6 @@ use crate::model::format::count;
 use crate::model::namespace::{cli_for, unqualify};
 use crate::model::snapshots::{Origin, REPLACED_HOURS, Snapshot};
 
-/// The maximum number of messages about block volumes in one status.
-const REMARKS_MAX: usize = 20;
 /// The maximum number of machines for which a message says why they get no copy.
 const OBSTACLES_MAX: usize = 3;
 /// The use of a file system's space or inodes from which it is a problem, in percent.
@@ -50,7 +49,8 @@ impl View<'_> {
         });
         let (state, problem) = self.mirror_state(id, stored, block, &status);
         status.state = state.into();
-        let problems = problem.into_iter().chain(minor_problems(stored, block, &status));
+        let problems =
+            problem.into_iter().chain(minor_problems(stored, block, &status).into_iter().map(|(_, text)| text));
         status.problems = problems.map(|problem| format!("volume {} {problem}", unqualify(stored).1)).collect();
         let staying = layout.members.iter().filter(|machine| !self.has_departed(machine));
         let sites: BTreeSet<&str> = staying.map(|machine| self.brain.index().site_of(machine)).collect();
@@ -125,6 +125,12 @@ impl View<'_> {
         self.brain.members().state(machine) > State::Suspect
     }
 
+    /// Whether nothing but its mount keeps the primary from serving.
+    fn is_mounting(&self, block: &BlockVolume) -> bool {
+        let report = block.copy(&block.primary()).map(|record| &record.report);
+        !self.is_copy_down(&block.primary()) && report.is_some_and(|one| one.fault.is_none() && one.blocked.is_none())
+    }
+
     /// The volume's state, and what to say about it after the volume's name.
     fn mirror_state(
         &self,
@@ -134,7 +140,8 @@ impl View<'_> {
         status: &MirrorStatus,
     ) -> (&'static str, Option<String>) {
         if let Some(reason) = self.blocked_reason(id, stored) {
-            return (MIRROR_BLOCKED, Some(format!("is blocked: {reason}")));
+            let state = if self.is_mounting(block) { "is starting" } else { "is blocked" };
+            return (MIRROR_BLOCKED, Some(format!("{state}: {reason}")));
         }
         let mut catching_up = status.copies.iter().filter_map(|copy| Some((&copy.machine, copy.percent?)));
         if let Some((machine, percent)) = catching_up.next() {
@@ -219,8 +226,8 @@ impl View<'_> {
         self.brain.index().volumes.of(&self.brain.me()).filter_map(status).collect()
     }
 
-    /// Messages about the problems of block volumes, and about failed conversions.
-    pub(super) fn mirror_remarks(&self, reach: Reach) -> Vec<String> {
+    /// The problems of block volumes, and failed conversions.
+    pub(super) fn mirror_findings(&self, reach: Reach) -> Vec<Finding> {
         let index = &self.brain.index().volumes;
         let is_shown = |(owner, volume): &(&PeerId, &Volume)| {
             let is_relevant =
@@ -229,20 +236,50 @@ impl View<'_> {
                 && self.only(reach).is_none_or(|only| unqualify(&volume.name).0 == only)
                 && volumes::volume_counts(&self.brain.env, owner, volume)
         };
-        let problems = |(owner, volume): (&PeerId, &Volume)| {
-            let (namespace, name) = unqualify(&volume.name);
-            let mut problems = self.mirror_status(&volume.id, &volume.name).unwrap_or_default().problems;
+        let mut all = Vec::new();
+        for (owner, volume) in index.iter().filter(is_shown) {
+            if let Some((block, status)) =
+                index.copies.get(&volume.id).zip(self.mirror_status(&volume.id, &volume.name))
+            {
+                all.extend(self.state_findings(&volume.name, block, &status));
+                let minor = minor_problems(&volume.name, block, &status).into_iter();
+                all.extend(minor.map(|(kind, problem)| self.of_mirror(kind, &volume.name, &problem)));
+            }
             if let Some(ConversionPhase::Failed { reason, again_at }) =
                 index.copies.conversion(owner, &volume.id).map(|conversion| &conversion.phase)
             {
-                let again = rfc3339(*again_at);
-                problems.push(format!("volume {name} was not converted: {reason}; the next attempt is at {again}"));
+                let problem = format!("was not converted: {reason}; the next attempt is at {}", rfc3339(*again_at));
+                all.push(self.of_mirror(Finding::VOLUME_DEGRADED, &volume.name, &problem));
             }
-            let titled = format!("volume {}", self.titled(namespace, name.into()));
-            let plain = format!("volume {name}");
-            problems.iter().map(|problem| problem.replacen(&plain, &titled, 1)).collect::<Vec<_>>()
-        };
-        index.iter().filter(is_shown).flat_map(problems).take(REMARKS_MAX).collect()
+        }
+        all
+    }
+
+    fn of_mirror(&self, kind: &'static str, stored: &str, problem: &str) -> Finding {
+        self.of_volume(kind, stored, format!("volume {} {problem}", unqualify(stored).1))
+    }
+
+    /// The findings about a volume that is not healthy.
+    fn state_findings(&self, stored: &str, block: &BlockVolume, status: &MirrorStatus) -> Vec<Finding> {
+        let Some(text) = status.problems.first().filter(|_| status.state != MIRROR_HEALTHY) else { return Vec::new() };
+        let mut degraded = self.of_volume(Finding::VOLUME_DEGRADED, stored, text.clone());
+        degraded.cause = self.lost_machine(block.copies().map(|(machine, _)| machine));
+        match status.state.as_str() {
+            MIRROR_BLOCKED => {
+                let mut blocked = degraded.clone();
+                blocked.kind = Finding::VOLUME_BLOCKED;
+                blocked.is_planned = self.is_mounting(block);
+                // A degraded volume does not recover by becoming blocked.
+                degraded.is_uncertain = true;
+                return vec![blocked, degraded];
+            }
+            MIRROR_RESYNCING => {
+                degraded.is_quiet = true;
+                degraded.cure = Some("that ends by itself".into());
+            }
+            _ => {}
+        }
+        vec![degraded]
     }
 
     /// Says where a block volume lets its tasks run, and which machines get no copy. `None` for a plain volume.
@@ -277,45 +314,49 @@ fn copy_problem(row: &CopyRow, report: &CopyReport) -> String {
     }
 }
 
-/// What to say after a volume's name about the problems that do not change its state.
-fn minor_problems(stored: &str, block: &BlockVolume, status: &MirrorStatus) -> Vec<String> {
+/// The problems that do not change a volume's state: the kind of each, and what to say after the volume's name.
+fn minor_problems(stored: &str, block: &BlockVolume, status: &MirrorStatus) -> Vec<(&'static str, String)> {
     let (name, cli) = (unqualify(stored).1, cli_for(unqualify(stored).0));
-    let mut problems = Vec::from_iter(block.layout().hold.clone());
+    let mut problems = Vec::from_iter(block.layout().hold.clone().map(|hold| (Finding::VOLUME_FAULT, hold)));
     if let Some(record) = block.copy(&block.primary()) {
         let remedy = if block.layout().grows { "delete files" } else { "delete files, or raise its `size`" };
         let Room { bytes_percent, inodes_percent, .. } = record.report.room;
         if bytes_percent >= FULL_PERCENT {
-            problems.push(format!("uses {bytes_percent}% of its space; {remedy}"));
+            problems.push((Finding::VOLUME_FULL, format!("uses {bytes_percent}% of its space; {remedy}")));
         }
         if inodes_percent >= FULL_PERCENT {
-            problems.push(format!("uses {inodes_percent}% of its inodes, which limit the number of files; {remedy}"));
+            problems.push((
+                Finding::VOLUME_FULL,
+                format!("uses {inodes_percent}% of its inodes, which limit the number of files; {remedy}"),
+            ));
         }
         if record.report.needs_repair {
-            problems.push(format!(
+            problems.push((Finding::VOLUME_DAMAGED, format!(
                 "has a damaged file system that e2fsck does not repair unattended; save its files with `{cli} volume \
                  backup {name} FILE`, remove the volume, and restore them or an earlier backup"
-            ));
+            )));
         }
     }
     for copy in &status.copies {
         if let Some(scrub) = copy.scrub.as_ref().filter(|scrub| scrub.damaged > 0) {
-            problems.push(format!(
+            problems.push((Finding::VOLUME_DAMAGED, format!(
                 "has {} on {} that no copy could repair; `{cli} volume restore {name} --from ID` continues from a backup",
                 count(scrub.damaged, "damaged block"),
                 copy.machine
-            ));
+            )));
         }
     }
     let outdated = listed(status.copies.iter().filter(|copy| copy.is_outdated).map(|copy| copy.machine.clone()));
     if !outdated.is_empty() {
-        problems.push(format!("has an outdated process on {outdated}; the next start of its task replaces it"));
+        problems.push((
+            Finding::VOLUME_FAULT,
+            format!("has an outdated process on {outdated}; the next start of its task replaces it"),
+        ));
     }
     let has_wal = block.copy(&block.primary()).is_some_and(|record| record.report.has_sqlite_wal);
     if has_wal && !block.layout().sync_always && status.wanted > 1 {
-        problems.push(
-            "holds an SQLite WAL; with synchronous=NORMAL its last commits survive a failover only under `sync: always`"
-                .into(),
-        );
+        problems.push((Finding::VOLUME_FAULT, "holds an SQLite WAL; with synchronous=NORMAL its last commits survive a failover only under `sync: always`"
+                .into()));
     }
     problems
 }

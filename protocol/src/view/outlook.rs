@@ -1,13 +1,14 @@
 //! What the standing forecast reads: the state of each service, and a digest of everything that decides its answer.
 
 use super::View;
+use super::findings::is_lasting;
 use crate::base::codec::encode_to;
-use crate::base::ids::{AppId, PeerId, TaskId};
+use crate::base::ids::{AppId, PeerId};
 use crate::brain::{revision_of, rules, steward, volumes};
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::model::namespace::unqualify;
-use crate::model::{ClaimState, ServiceSpec};
+use crate::model::{ClaimState, Mode, ServiceSpec};
 
 /// How many of a service's tasks run, and what it cannot reach.
 #[derive(Clone, Debug)]
@@ -26,13 +27,19 @@ pub struct ServiceOutlook {
     pub blocked_volumes: Vec<(String, bool)>,
     /// An image or shipped content that only unreachable machines have.
     pub stranded_image: Option<String>,
+    /// For a dormant service without a task, whether a machine may run it, and whether one of those has room.
+    pub can_start: Option<(bool, bool)>,
+    /// Whether it has one task on each machine that meets its rules.
+    pub is_global: bool,
+    /// A machine that has its volumes or their next copies, and is drained.
+    pub drained_holder: Option<String>,
 }
 
 impl View<'_> {
     /// The services of all namespaces that should outlast a machine. Single runs, frameworks and spare tasks need not.
     pub fn service_outlooks(&self) -> Vec<ServiceOutlook> {
         let mut all = Vec::new();
-        for (_, document) in self.living().filter(|(_, document)| !document.spec.single_run) {
+        for (_, document) in self.living().filter(|(_, document)| is_lasting(document)) {
             let lasting = document.spec.services.iter().filter(|(_, spec)| !spec.is_spare());
             all.extend(lasting.map(|(name, spec)| self.service_outlook(document, name, spec)));
         }
@@ -40,29 +47,37 @@ impl View<'_> {
     }
 
     fn service_outlook(&self, document: &Document, name: &str, spec: &ServiceSpec) -> ServiceOutlook {
-        let (env, app, mounts) = (&self.brain.env, &document.app, &spec.container.mounts);
+        let env = &self.brain.env;
+        let app = &document.app;
         let (revision, claims) = (revision_of(document, name, spec), self.brain.index().slots(app, name));
         let runs = |entry: &ClaimEntry| entry.claim.state == ClaimState::Running && self.is_up_now(&entry.owner);
         let (mut running, mut waiting) = (0, 0);
-        let mut names: Vec<(String, bool)> = mounts.names(app).collect();
         for slot in steward::shown_slots(env, app, document, name, spec) {
             if claims.and_then(|claims| claims.get(&slot)).is_some_and(|entries| entries.iter().any(runs)) {
                 running += 1;
-            } else if self.is_finished(document, name, revision, &slot) {
-                continue;
-            } else {
+            } else if !self.is_finished(document, name, revision, &slot) {
                 waiting += 1;
             }
-            if mounts.has_per_replica() {
-                names.extend(mounts.replica_names(&TaskId { app: app.clone(), service: name.into(), slot }, None));
-            }
         }
+        let names = self.volumes_of_service(document, name);
+        let is_dormant = self.is_dormant(document, name);
+        let room = (is_dormant && running == 0).then(|| self.room_for(document, name, None, &[]));
+        let holders = names.iter().filter_map(|(stored, _)| volumes::holder(env, stored));
+        let mut holders = holders.filter_map(|(holder, volume)| match self.is_up_now(&holder) {
+            true => Some(holder),
+            false => self.successor(&volume.id),
+        });
         ServiceOutlook {
             app: app.clone(),
             service: name.into(),
             running,
             waiting,
-            is_dormant: spec.replicas > 0 && (spec.schedule.is_some() || self.sleeps(app, name)),
+            is_dormant,
+            can_start: room.map(|room| (!room.is_empty(), room.iter().any(|tasks| *tasks > 0))),
+            is_global: spec.mode == Mode::Global,
+            drained_holder: holders
+                .find(|peer| self.brain.index().machines.get(peer).is_some_and(|one| one.draining))
+                .map(|peer| self.name_of(&peer)),
             is_guarded: spec.guard().is_some(),
             blocked_volumes: names.iter().filter_map(|(stored, _)| self.unwritable_volume(stored)).collect(),
             stranded_image: rules::stranded_image(env, app, name).map(|(image, _)| image),

@@ -8,18 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::View;
+use crate::api::findings::Finding;
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
-use crate::model::app::NAMESPACE;
 use crate::model::network::stable_number;
 use crate::model::policy::HOST_NETWORK;
 use crate::model::route::{AUTO, ForwardAuth, Route, RouteRefusal, RouteSettings};
 use crate::model::{ClaimState, Health, Mode, ServiceSpec, Subnet};
 use crate::steward::array;
 
-/// The maximum number of warnings about routes in the cluster's status.
-const WARNINGS_MAX: usize = 5;
 /// The maximum number of tasks that one machine asks for the forward authentication of one route.
 const AUTH_BACKENDS_MAX: usize = 8;
 
@@ -190,12 +188,10 @@ impl<'a> View<'a> {
         entry.map(|entry| self.brain.state().routed_ports(&entry.claim)).unwrap_or_default()
     }
 
-    /// Warnings about the routes that are not served, in one namespace or in all.
-    pub(super) fn route_warnings(&self, only: Option<&str>) -> Vec<String> {
+    /// The routes that are not served, in one namespace or in all.
+    pub(super) fn route_findings(&self, only: Option<&str>) -> Vec<Finding> {
         let visible = self.route_verdicts().filter(|(app, ..)| only.is_none_or(|only| app.namespace == only));
         let warnings = visible.filter_map(|(app, service, route, (host, refusal))| {
-            let is_named = only.is_none() && app.namespace != NAMESPACE;
-            let place = if is_named { format!(" in namespace {}", app.namespace) } else { String::new() };
             let missing = route
                 .basic_auth
                 .as_ref()
@@ -209,9 +205,11 @@ impl<'a> View<'a> {
             let sleeps = sleeper.map(|_| "fails whenever the service in its forward_auth sleeps; give that one min: 1");
             let problem = unserved.or(sleeps.map(String::from))?;
             let path = route.path.trim_end_matches('/');
-            Some(format!("the route {host}{path} of {}.{service}{place} {problem}", app.name))
+            let text = format!("the route {host}{path} of {}.{service} {problem}", app.name);
+            let finding = Finding::new(Finding::ROUTE_UNSERVED, Some(&app.namespace), format!("{host}{path}"), text);
+            Some(finding.in_app(&app.name))
         });
-        warnings.take(WARNINGS_MAX).collect()
+        warnings.collect()
     }
 
     fn route_verdicts(&self) -> impl Iterator<Item = (&'a AppId, &'a str, &'a Route, (String, Option<RouteRefusal>))> {

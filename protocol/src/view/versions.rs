@@ -9,6 +9,11 @@ impl View<'_> {
         self.brain.env.confines_runs()
     }
 
+    /// Whether every member supports a version of the protocol.
+    pub fn all_support(&self, protocol: u32) -> bool {
+        self.brain.state().older_than(protocol).is_empty()
+    }
+
     /// The reason why a peer that supports versions up to `protocol` cannot join, or `None` if it can.
     pub fn protocol_refusal(&self, protocol: u32) -> Option<String> {
         let floor = self.brain.state().floor().filter(|floor| protocol < floor.protocol)?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Reach, View};
+use crate::api::findings::Finding;
 use crate::api::{VolumeBackupStatus, VolumeRow};
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::base::order::OrderBy;
@@ -21,8 +22,6 @@ use crate::steward::backups::Timing;
 use crate::steward::repository::{Ancestors, Check, Lineage};
 use crate::wire::PROTOCOL_POOL;
 
-/// The most warnings about backups in a status.
-const WARNINGS_MAX: usize = 20;
 /// The most repositories of other volumes that show whether a target is mounted.
 const NEIGHBOURS_MAX: usize = 8;
 /// A backup task that has not started after this time, in ms, has lost the peer that wanted it.
@@ -304,25 +303,22 @@ impl View<'_> {
         volumes.into_iter().filter_map(|(_, volume)| self.backup_status(&volume.name)).collect()
     }
 
-    /// Describes the backups that failed or are overdue.
-    pub(super) fn backup_warnings(&self, backups: &[VolumeBackupStatus]) -> Vec<String> {
-        let warning = |backup: &VolumeBackupStatus| {
-            let volume = self.titled(&backup.namespace, backup.volume.clone());
-            let last =
-                backup.age_ms.map_or("it has no backup yet".into(), |ms| format!("its last one is {} old", time(ms)));
-            match backup.error.as_ref().filter(|_| backup.failed) {
-                Some(error) if backup.failed_at.is_none() => {
-                    format!("the backup of volume {volume} cannot run: {error}")
-                }
-                Some(error) => format!("the backup of volume {volume} failed, and {last}: {error}"),
-                None => format!(
-                    "the backup of volume {volume} is overdue, and {last}; `{} volume backup {} --now` starts one",
-                    cli_for(&backup.namespace),
-                    backup.volume
-                ),
-            }
-        };
-        backups.iter().filter(|backup| backup.failed || backup.overdue).take(WARNINGS_MAX).map(warning).collect()
+    /// A scheduled backup that has failed, is overdue, or has never run.
+    pub(super) fn backup_finding(&self, backup: &VolumeBackupStatus) -> Option<Finding> {
+        let volume = &backup.volume;
+        let finding = |kind, text| self.of_volume(kind, &qualify(&backup.namespace, volume), text);
+        let failed = |how: String| finding(Finding::BACKUP_FAILED, format!("the backup of volume {volume} {how}"));
+        let last =
+            backup.age_ms.map_or("it has no backup yet".into(), |ms| format!("its last one is {} old", time(ms)));
+        let start = format!("`{} volume backup {volume} --now` starts one", cli_for(&backup.namespace));
+        Some(match backup.error.as_ref().filter(|_| backup.failed) {
+            Some(error) if backup.failed_at.is_none() => failed(format!("cannot run: {error}")),
+            Some(error) => failed(format!("failed, and {last}: {error}")),
+            None if backup.overdue => failed(format!("is overdue, and {last}")).cured_by(start),
+            None if backup.age_ms.is_some() => return None,
+            None => finding(Finding::BACKUP_MISSING, format!("volume {volume} awaits its first backup"))
+                .cured_by(if backup.running { "wait for the one that runs".into() } else { start }),
+        })
     }
 
     /// Finds the backups of a volume of this namespace, which need not exist. They are where the last one was stored, or

@@ -5,13 +5,27 @@ use std::collections::BTreeMap;
 use super::View;
 use crate::api::{VolumeDetails, VolumeList, VolumeRow};
 use crate::base::ids::VolumeId;
-use crate::model::namespace::qualify;
+use crate::model::namespace::{qualify, unqualify};
 
 impl View<'_> {
     /// Like [`View::volumes`], with details.
     pub fn volume_list(&self) -> VolumeList {
         let volumes = self.volumes().into_iter().map(|row| self.volume_details(row)).collect();
         build!(VolumeList { volumes, copies_per_site: self.copies_per_site() })
+    }
+
+    /// The services that mount the volume with this stored name, as `APP/SERVICE`. A finished single run is left out.
+    pub(super) fn users_of_volume(&self, stored: &str) -> Vec<String> {
+        let view = self.in_namespace(unqualify(stored).0);
+        let has_finished = |user: &str| {
+            let (app, name) = user.split_once('/')?;
+            let (app, document) = view.living_of(Some(app)).next().filter(|(_, document)| document.spec.single_run)?;
+            let mut entries = self.brain.index().slots(app, name).into_iter().flat_map(|all| all.values()).flatten();
+            Some(entries.all(|entry| entry.claim.state.has_ended()) && self.waiting(document, name).next().is_none())
+        };
+        let mut users = self.brain.state().services_with(stored);
+        users.retain(|user| has_finished(user) != Some(true));
+        users
     }
 
     fn copies_per_site(&self) -> Option<u32> {

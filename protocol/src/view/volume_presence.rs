@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Reach, View};
+use crate::api::findings::Finding;
 use crate::base::ids::{ClaimId, PeerId, TaskId, VolumeId};
 use crate::brain::{revision_of, volumes};
 use crate::ledger::record::{Kind, RecordKey};
@@ -24,7 +25,7 @@ impl View<'_> {
     }
 
     /// Describes each current volume whose machine is up but cannot find its data.
-    pub(super) fn missing_volumes(&self, reach: Reach) -> impl Iterator<Item = String> {
+    pub(super) fn missing_volumes(&self, reach: Reach) -> impl Iterator<Item = Finding> {
         let index = &self.brain.index().volumes;
         let is_shown = move |(owner, volume): &(&PeerId, &Volume)| {
             index.missing.has(owner, &volume.id)
@@ -32,7 +33,9 @@ impl View<'_> {
                 && self.brain.members().state(owner) <= State::Suspect
                 && volumes::volume_counts(&self.brain.env, owner, volume)
         };
-        index.iter().filter(is_shown).map(|(owner, volume)| self.missing_reason(&volume.name, owner))
+        index.iter().filter(is_shown).map(|(owner, volume)| {
+            self.of_volume(Finding::VOLUME_DAMAGED, &volume.name, self.missing_reason(&volume.name, owner))
+        })
     }
 
     /// This machine's volumes that a task may have used: those that a service mounts, and those of removed apps.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::explain::{NoVolume, VolumeAt};
 use super::{Reach, View};
+use crate::api::findings::Finding;
 use crate::api::{SnapshotList, SnapshotRow, SnapshotSummary, VolumeRow};
 use crate::base::ids::{PeerId, VolumeId};
 use crate::base::order::OrderBy;
@@ -19,9 +20,6 @@ use crate::model::resources::DISK_BYTES;
 use crate::model::setting::Report;
 use crate::model::snapshots::{Origin, Snapshot, SnapshotFailure, SnapshotRecord, SupersededCopy};
 use crate::wire::PROTOCOL_POOL;
-
-/// The maximum number of failed schedules that `status` names.
-const WARNINGS_MAX: usize = 20;
 
 /// A snapshot, and the volume that has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -199,7 +197,7 @@ impl View<'_> {
     }
 
     /// One warning for each volume whose last scheduled snapshot has failed.
-    pub(super) fn snapshot_warnings(&self, reach: Reach) -> Vec<String> {
+    pub(super) fn snapshot_findings(&self, reach: Reach) -> Vec<Finding> {
         let index = &self.brain.index().volumes;
         let failed = index.snapshots.iter().filter(|(_, record)| record.failure.is_some()).map(|(key, _)| key);
         let warning = |(id, owner): &(VolumeId, PeerId)| {
@@ -208,10 +206,10 @@ impl View<'_> {
             let is_shown = volumes::volume_counts(&self.brain.env, owner, volume)
                 && self.only(reach).is_none_or(|only| only == namespace);
             let (_, SnapshotFailure { at, message, .. }) = self.snapshot_failure(&volume.name).filter(|_| is_shown)?;
-            let volume = self.titled(namespace, format!("volume {name}"));
-            Some(format!("the scheduled snapshot of {volume} failed at {}: {message}", rfc3339(*at)))
+            let text = format!("the scheduled snapshot of volume {name} failed at {}: {message}", rfc3339(*at));
+            Some(self.of_volume(Finding::VOLUME_FAULT, &volume.name, text))
         };
-        failed.filter_map(warning).take(WARNINGS_MAX).collect()
+        failed.filter_map(warning).collect()
     }
 
     /// Whether a machine's peer is new enough to take snapshots.

@@ -110,6 +110,27 @@ impl Notifications {
         Some(later.filter(|event| event.kind == Trouble::DISK_FILLING && event.subject == *name).count())
     }
 
+    /// Compares the receiver's open incidents of one kind with the cluster's troubles.
+    fn check_kind(&self, world: &World, troubles: &[Trouble], kind: &str) -> Result<(), String> {
+        let down: Vec<_> = troubles.iter().filter(|trouble| trouble.kind == kind).collect();
+        let events = self.events().filter(|event| event.kind == kind);
+        let latest: BTreeMap<&String, &NotifyEvent> = events.map(|event| (&event.incident, event)).collect();
+        let open: Vec<_> = latest.into_values().filter(|event| event.state != NotifyState::Resolved).collect();
+        let is_about =
+            |event: &NotifyEvent, one: &Trouble| (&event.namespace, &event.subject) == (&one.namespace, &one.subject);
+        let mut due = down.iter().filter(|one| kind == Trouble::MACHINE_DOWN || !one.is_uncertain && !one.is_planned);
+        if let Some(one) = due.find(|one| !open.iter().any(|event| is_about(event, one))) {
+            return Err(format!("{} is down, but the receiver has no open incident for it", one.subject));
+        }
+        match open.iter().find(|event| !down.iter().any(|one| is_about(event, one)) && self.is_remembered(world, event))
+        {
+            Some(event) => {
+                Err(format!("{} is not down, but its incident {} stays open", event.subject, event.incident))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Whether the daemon that sent an incident still runs. Otherwise its journal may be lost.
     fn is_remembered(&self, world: &World, event: &NotifyEvent) -> bool {
         let (at, process) = self.senders[&event.incident];
@@ -146,26 +167,15 @@ impl Part for Notifications {
         self.offline.clear();
     }
 
-    /// The receiver must know of every machine that is down, and of the return of every other.
+    /// The receiver must know of every machine and service that is down, and of the return of every other.
     fn check_done(&mut self, world: &mut World) -> Result<(), String> {
         if self.filling_events() == Some(0) {
             return Err("the receiver has not heard of a disk that fills".into());
         }
         let troubles = reader(world).map(|view| view.troubles()).unwrap_or_default();
-        let down = troubles.iter().filter(|trouble| trouble.kind == Trouble::MACHINE_DOWN);
-        let down: BTreeSet<&String> = down.map(|trouble| &trouble.subject).collect();
-        let events: Vec<_> = self.events().filter(|event| event.kind == Trouble::MACHINE_DOWN).collect();
-        let latest: BTreeMap<&String, &NotifyEvent> = events.iter().map(|event| (&event.incident, *event)).collect();
-        let open: Vec<_> = latest.into_values().filter(|event| event.state != NotifyState::Resolved).collect();
-        if let Some(name) = down.iter().find(|name| open.iter().all(|event| event.subject != ***name)) {
-            return Err(format!("{name} is down, but the receiver has no open incident for it"));
-        }
-        match open.iter().find(|event| !down.contains(&event.subject) && self.is_remembered(world, event)) {
-            Some(event) => {
-                Err(format!("{} is not down, but its incident {} stays open", event.subject, event.incident))
-            }
-            None => Ok(()),
-        }
+        [Trouble::MACHINE_DOWN, Trouble::SERVICE_DOWN]
+            .into_iter()
+            .try_for_each(|kind| self.check_kind(world, &troubles, kind))
     }
 
     fn add_work(&mut self, world: &mut World, at: usize) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rialto_operations::forecast::Job;
+use rialto_operations::forecast::{Job, broken_ties};
 use rialto_protocol::Event;
 use rialto_protocol::base::ids::{ChangeId, ClaimId, TaskId};
 use rialto_protocol::effect::Reply;
@@ -56,6 +56,8 @@ pub struct Simulation {
     as_of: u64,
     /// The placement at the time of the snapshot.
     initial: Placement,
+    /// What the loss costs that no simulation shows.
+    broken_ties: Vec<String>,
     /// The simulated time, in ms, until which a drain or the loss may have delayed effects.
     delayed_until_ms: u64,
     /// Whether tasks were still changing when the wait timed out.
@@ -92,6 +94,9 @@ impl Simulation {
         }
         restore_hard_limits(&mut world);
         job.into_iter().for_each(|job| standing::restore_facts(&mut world, snapshot, job));
+        // The simulated machines have no tunnels and no proxies, and soon say so in their records.
+        let lost: Vec<_> = lose.iter().map(|at| world.machines[*at].id).collect();
+        let broken_ties = read_view(&world, |view| broken_ties(&view, &lost)).unwrap_or_default();
         let initial = read_view(&world, Placement::of).unwrap_or_default();
         let deployed = what_if.deploy.iter().flat_map(|(_, spec)| spec.services.values());
         let tasks = initial.wanted + deployed.map(|service| service.replicas as usize).sum::<usize>();
@@ -106,6 +111,7 @@ impl Simulation {
             new_machines,
             as_of: snapshot.as_of,
             initial,
+            broken_ties,
             delayed_until_ms: 0,
             restless: false,
             lived_ms,
@@ -155,6 +161,7 @@ impl Simulation {
             names
         };
         let mut result = forecast(&self.world, &before, self.placement(), under_way);
+        result.remarks.extend(self.broken_ties.clone());
         if self.restless {
             let minutes = (RESTLESS_MS_MAX + HOLD_MS_MAX) / 60_000;
             result.remarks.push(format!(

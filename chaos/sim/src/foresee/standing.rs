@@ -16,14 +16,14 @@ use crate::world::World;
 /// The simulations of a loss after which the tasks only just fit. The order of their placement can then decide.
 const TIGHT_SEEDS: u64 = 8;
 
-/// Simulates each loss of a job. `pause` is called before each simulation.
+/// Simulates each undecided loss of a job. `pause` is called before each simulation.
 ///
 /// # Errors
 ///
 /// Fails if the cluster is too large, or a simulation times out or violates an invariant.
 pub fn check_losses(snapshot: &Snapshot, job: &Job, mut pause: impl FnMut()) -> Result<Findings, ForeseeError> {
     let mut findings = job.first_findings();
-    for loss in &job.losses {
+    for loss in job.losses.iter().filter(|loss| !loss.is_decided) {
         for seed in 1..=TIGHT_SEEDS {
             pause();
             let (found, is_tight) = simulate(snapshot, job, loss, seed)?;

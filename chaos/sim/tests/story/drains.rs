@@ -10,7 +10,7 @@ fn report(cluster: &TestCluster, machine: usize) -> DrainReport {
     cluster.view(0).drain_report(&cluster.world.machines[machine].id)
 }
 
-fn drain(cluster: &mut TestCluster, machine: usize) {
+pub fn drain(cluster: &mut TestCluster, machine: usize) {
     cluster.world.call(machine, Request::Drain { on: true }).unwrap().unwrap();
     cluster.wait("the start of the drain", 5_000, |cluster| report(cluster, machine).draining);
 }

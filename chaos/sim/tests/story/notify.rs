@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rialto_operations::findings::RouteWatch;
 use rialto_operations::forecast::{self, Answer, ForecastSetting, Job, Mode};
 use rialto_operations::notify::NotifyState::{Firing, Resolved};
 use rialto_operations::notify::{DiskLevel, NotifyEvent, NotifyKind, NotifyState, Target, orphaned_secrets, rows};
@@ -11,13 +12,17 @@ use rialto_protocol::api::TokenBody;
 use rialto_protocol::base::ids::{KeyId, TokenId};
 use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::model::access::Role;
+use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::namespace::Quota;
 use rialto_protocol::model::secret::Secret;
 use rialto_protocol::model::setting::{CLUSTER, SettingChange};
 use rialto_protocol::model::token::Authority;
 use rialto_protocol::model::{FailureAction, Pace, Restart, RolloutPolicy, ServiceSpec};
 use rialto_sim::duties::notifications::{Notifications, add_target};
+use rialto_sim::routes::routed;
 use rialto_sim::test_cluster::{TestCluster, service};
+
+use super::mirrors::{DATA, db, holder};
 
 /// A cluster whose peers each run a notifier, and the receiver of all targets.
 struct Story {
@@ -319,4 +324,99 @@ fn the_secret_of_a_target_is_hidden_and_ends_with_its_namespace() {
     cluster.world.call(0, Request::RemoveNamespace { name: "team".into() }).unwrap().unwrap();
     cluster.set_quota("team", Quota::default());
     assert_eq!(orphaned_secrets(&cluster.view(0)), names[..1]);
+}
+
+#[test]
+fn a_dead_machine_is_one_message_with_its_consequences_under_it() {
+    let mut story = Story::new(12, 5, &[]);
+    story.cluster.deploy("shop", vec![("db", db(&[("data", 0)])), ("web", service(5, 10))]);
+    story.run(20);
+    let lost = holder(&story.cluster, DATA);
+    story.crash(lost);
+    story.run(300);
+    let text = format!(
+        "Problem: machine m{lost} is down\n  - Problem: shop.db has 0 of 1 task ready; see `rialto explain shop.db`"
+    );
+    assert_eq!(Vec::from_iter(story.driver.received.drain(..).map(|message| message.text)), [text]);
+    story.cluster.world.start(lost);
+    story.run(60);
+    assert_eq!(story.take("all"), [format!("Resolved machine_down m{lost}"), "Resolved service_down shop.db".into()]);
+}
+
+#[test]
+fn a_preempted_service_is_an_incident_until_it_runs_again() {
+    let mut story = Story::new(13, 1, &[]);
+    let whole = service(1, story.cluster.view(0).machines()[0].cpu_millis);
+    story.cluster.deploy("shop", vec![("web", whole.clone())]);
+    story.run(20);
+    story.cluster.deploy("other", vec![("web", ServiceSpec { priority: 100, ..whole })]);
+    story.run(56);
+    assert_eq!(story.take("all"), ["Firing service_down shop.web"]);
+    story.cluster.scale("other", 0);
+    story.run(90);
+    assert_eq!(story.take("all"), ["Resolved service_down shop.web"]);
+}
+
+#[test]
+fn a_route_with_errors_is_an_incident_that_outlasts_the_daemon() {
+    let mut story = Story::new(14, 3, &[]);
+    story.cluster.deploy("shop", vec![("web", routed(1, 80, &[("shop.test", "/")]))]);
+    story.run(10);
+    let mut sample = |watch: &mut RouteWatch, successes, errors| {
+        let view = story.cluster.view(1);
+        let totals = [(view.routes()[0].id(), [0, successes, 0, 0, errors])].into();
+        for report in watch.step(&view, story.cluster.world.machines[1].id, 0, totals) {
+            story.cluster.world.submit(1, 0, ClientRequest::Setting(report));
+        }
+        story.run(44);
+        Vec::from_iter(story.take("all").into_iter().filter(|line| line.contains("route")))
+    };
+    let [mut first, mut second] = [(); 2].map(|()| RouteWatch::default());
+    assert_eq!(sample(&mut first, 0, 50), [""; 0]);
+    assert_eq!(sample(&mut first, 0, 60), ["Firing route_errors shop.test"]);
+    assert_eq!(sample(&mut second, 0, 60), [""; 0]);
+    assert_eq!(sample(&mut second, 9, 60), ["Resolved route_errors shop.test"]);
+}
+
+#[test]
+fn a_heartbeat_lasts_as_long_as_any_machine_and_carries_no_incident() {
+    let mut story = Story::new(15, 3, &[]);
+    let mut target = Target::new(&story.cluster.view(0), CLUSTER, 1, NotifyKind::Webhook, "monitor".into());
+    target.heartbeat_ms = Some(20_000);
+    story.cluster.world.submit(0, 0, ClientRequest::Setting(SettingChange::add("ada", CLUSTER, "pulse", &target)));
+    for at in 0..3 {
+        story.run(100);
+        let beats = story.driver.received.iter().filter(|message| message.target == "pulse").count();
+        assert!((4..=6).contains(&beats), "{beats} with {at} machines down");
+        assert_eq!(story.take("pulse"), [""; 0]);
+        story.crash(at);
+    }
+}
+
+/// Two tasks whose health checks give `verdict` after 40 s.
+fn slow(name: &str, verdict: &str) -> ServiceSpec {
+    let mut web = ServiceSpec { replicas: 2, ..version(name, Restart::Always) };
+    let test = Some(HealthTest::Command(vec![verdict.into(), "40000".into()]));
+    web.container.health = Some(HealthCheck { test, ..HealthCheck::default() });
+    web
+}
+
+#[test]
+fn a_slow_rollout_is_no_incident() {
+    let mut story = Story::new(16, 3, &[]);
+    for name in ["1", "2"] {
+        story.cluster.deploy("shop", vec![("web", slow(name, "fit"))]);
+        story.run(150);
+        assert_eq!(story.take("all"), [""; 0]);
+    }
+}
+
+#[test]
+fn a_new_task_that_is_not_ready_yet_resolves_nothing() {
+    let mut story = Story::new(17, 3, &[]);
+    for name in ["1", "2"] {
+        story.cluster.deploy("shop", vec![("web", ServiceSpec { replicas: 1, ..slow(name, "unfit") })]);
+        story.run(150);
+    }
+    assert_eq!(story.take("all"), ["Firing rollout_failed shop.web", "Firing task_failing shop.web"]);
 }

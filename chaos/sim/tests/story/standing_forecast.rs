@@ -36,14 +36,14 @@ fn check_with(cluster: &mut TestCluster, voters: usize) -> StandingForecast {
 }
 
 /// Lets the cluster settle, and checks it. All machines vote, as they do in the simulator.
-fn check(cluster: &mut TestCluster) -> StandingForecast {
+pub fn check(cluster: &mut TestCluster) -> StandingForecast {
     cluster.run(20_000);
     let answer = check_with(cluster, cluster.world.machines.len());
     assert_eq!(answer.state, State::Current, "{answer:?}");
     answer
 }
 
-fn texts(answer: &StandingForecast) -> Vec<&str> {
+pub fn texts(answer: &StandingForecast) -> Vec<&str> {
     answer.risks.iter().map(|risk| risk.text.as_str()).collect()
 }
 
@@ -66,7 +66,7 @@ fn import(cluster: &mut TestCluster, at: usize) {
 }
 
 /// Kills a machine, and returns the services that run fewer containers afterwards.
-fn kill(cluster: &mut TestCluster, victim: usize) -> BTreeSet<String> {
+pub fn kill(cluster: &mut TestCluster, victim: usize) -> BTreeSet<String> {
     let running = |cluster: &TestCluster| {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         let all = cluster.world.machines.iter().flat_map(|machine| machine.executor.live.values());
@@ -280,18 +280,32 @@ fn the_answer_matches_the_outcome_in_random_clusters() {
 
 #[test]
 #[ignore = "a measurement"]
-fn the_cost_of_one_loss_among_fifty_machines() {
+fn the_cost_of_a_check_among_fifty_machines() {
     let cpu_ms = || {
         let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
         statistics.split(' ').next().unwrap().parse::<u64>().unwrap() / 1_000_000
     };
-    let mut cluster = cluster(7, 50);
-    (0..20).for_each(|app| cluster.deploy(&format!("app{app}"), vec![("web", service(10, 500))]));
-    cluster.run(20_000);
-    let (view, mut facts) = (cluster.view(0), Facts::default());
-    facts.voters = cluster.world.machines[..5].iter().map(|machine| machine.id).collect();
-    let (mut job, began_ms) = (Job::new(&view, facts), cpu_ms());
-    job.losses.truncate(5);
-    assert_eq!(check_losses(&view.snapshot(), &job, || {}).unwrap(), job.first_findings());
-    println!("50 machines, 200 tasks: {} ms of CPU per loss", (cpu_ms() - began_ms) / 5);
+    for (millis, has_mirrors) in [(500, false), (500, true), (1_000, false)] {
+        let mut cluster = cluster(7, 50);
+        for app in 0..20 {
+            let other = if has_mirrors { db(&[("data", 2)]) } else { service(1, millis) };
+            cluster.deploy(&format!("app{app}"), vec![("web", service(9, millis)), ("db", other)]);
+        }
+        cluster.run(60_000);
+        let view = cluster.view(0);
+        let mut facts = Facts::default();
+        facts.voters = cluster.world.machines[..5].iter().map(|machine| machine.id).collect();
+        let began_ms = cpu_ms();
+        let job = Job::new(&view, facts);
+        let screened_ms = cpu_ms() - began_ms;
+        check_losses(&view.snapshot(), &job, || {}).unwrap();
+        let simulated = job.losses.iter().filter(|loss| !loss.is_decided).count();
+        println!(
+            "200 tasks of {millis} millicores, mirrors: {has_mirrors}; {simulated} of {} losses simulated; {} ms of CPU, \
+             of which {screened_ms} ms in the brain",
+            job.losses.len(),
+            cpu_ms() - began_ms
+        );
+        assert!(simulated <= 3);
+    }
 }

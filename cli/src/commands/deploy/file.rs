@@ -113,7 +113,9 @@ pub fn warn(warnings: &[Problem]) {
 fn refused(first: &str, problems: &[Problem]) -> Failure {
     let messages = grouped(problems);
     let count = human::count(problems.len() as u64, "error");
-    let failure = Failure::new(Exit::Refused, format!("{first} has {count}\n{}", messages.join("\n")));
+    let file = problems.first().map_or(first, |problem| &problem.file);
+    let subject = if problems.iter().all(|problem| problem.file == file) { file } else { "the project" };
+    let failure = Failure::new(Exit::Refused, format!("{subject} has {count}\n{}", messages.join("\n")));
     failure.with(json!({ "mistakes": as_json(problems) }))
 }
 

@@ -8,6 +8,7 @@ use rialto_protocol::model::{AppSpec, Mode, ServiceSpec};
 
 use super::tree::tree;
 use crate::commands::ps::state;
+use crate::commands::reminder;
 use crate::live_view::LiveView;
 use crate::output::{one_line, report};
 
@@ -29,6 +30,7 @@ struct DesiredService {
     image: String,
     /// `None` if the rows decide the count, as for a global service, which has one task per eligible machine.
     replicas: Option<u32>,
+    is_job: bool,
 }
 
 /// The progress of one service.
@@ -41,6 +43,8 @@ pub struct ServiceProgress<'a> {
     pub outdated: usize,
     pub wanted: usize,
     pub sleeps: bool,
+    /// Whether all its tasks have run to completion.
+    pub is_done: bool,
     /// The tasks that are not ready.
     pub waiting: Vec<&'a TaskRow>,
 }
@@ -51,6 +55,7 @@ impl ServiceProgress<'_> {
         let Self { name, running, outdated, wanted, .. } = self;
         match outdated {
             _ if self.sleeps => format!("{name} {SLEEPING}"),
+            0 if self.is_done => format!("{name} {running}/{wanted} done"),
             0 => format!("{name} {running}/{wanted}"),
             _ => format!("{name} {}/{wanted} ({running} updated)", running + outdated),
         }
@@ -64,6 +69,7 @@ impl Progress {
         let wanted = |service: &ServiceSpec| DesiredService {
             image: service.image.clone(),
             replicas: (service.mode == Mode::Replicated).then_some(service.replicas),
+            is_job: service.is_batch(),
         };
         let services = lasting.map(|(name, service)| (name.clone(), wanted(service))).collect();
         let live_view = io::stderr().is_terminal().then(LiveView::default);
@@ -85,6 +91,7 @@ impl Progress {
     /// Redraws the tree, or prints the lines that are new.
     pub fn see(&mut self, rows: &[TaskRow], remarks: &[String], pulls: &[PullRow]) {
         let new = self.changes(rows, remarks);
+        reminder::set_awaited(self.awaited(rows));
         if let Some(mut live_view) = self.live_view.take() {
             live_view.draw(&tree(&self.app, &self.services_progress(rows), pulls, remarks, LiveView::height()));
             self.live_view = Some(live_view);
@@ -99,6 +106,17 @@ impl Progress {
     /// Returns the latest count of ready tasks per service.
     pub fn summary(&self) -> &str {
         if self.shown.is_empty() { "no task status is available" } else { &self.shown }
+    }
+
+    /// The task that holds the deploy up. One that is pending usually waits for one that runs.
+    fn awaited(&self, rows: &[TaskRow]) -> Option<String> {
+        let describe = |row: &TaskRow| match row.state.as_str() {
+            "running" if !serves(row) => Some(format!("the health check of {}", row.task)),
+            "running" if self.services.get(&row.service)?.is_job => Some(format!("the job {}", row.task)),
+            "accepted" | "starting" => Some(format!("the start of {}", row.task)),
+            _ => None,
+        };
+        rows.iter().filter(|row| !row.outdated).find_map(describe)
     }
 
     fn services_progress<'a>(&'a self, rows: &'a [TaskRow]) -> Vec<ServiceProgress<'a>> {
@@ -121,7 +139,8 @@ impl Progress {
             waiting.retain(|row| !row.outdated);
             waiting.sort_by_key(|row| (row.slot.parse().unwrap_or(u32::MAX), &row.slot));
             let (running, outdated, sleeps) = (up.len(), old.len(), up.iter().any(|row| row.state == SLEEPING));
-            ServiceProgress { name, image: &service.image, running, outdated, wanted, sleeps, waiting }
+            let is_done = service.is_job && running == wanted.max(1) && up.iter().all(|row| row.state == "exited");
+            ServiceProgress { name, image: &service.image, running, outdated, wanted, sleeps, is_done, waiting }
         };
         self.services.iter().map(of).collect()
     }

@@ -94,6 +94,7 @@ mod tests {
             row("4", "starting", Some("m3"), None),
         ];
         let of = |name, running, waiting| ServiceProgress {
+            is_done: false,
             name,
             image: "nginx",
             running,

@@ -50,7 +50,7 @@ impl Shared {
     }
 }
 
-async fn declared_volumes(api: Shared, image: String) -> (String, Option<Vec<String>>) {
+pub async fn declared_volumes(api: Shared, image: String) -> (String, Option<Vec<String>>) {
     let detail = match inspect(api, Identity::Token, Segment(image.clone())).await {
         Ok(response) => parse::<Envelope<ImageDetail>>(response).await.ok(),
         Err(_) => None,

@@ -12,7 +12,7 @@ pub mod admission;
 mod architectures;
 pub mod events;
 pub mod explain;
-mod image_volumes;
+pub mod image_volumes;
 mod missing_images;
 pub mod resolve;
 pub mod revisions;
@@ -87,6 +87,19 @@ pub async fn deploy_with(
     deploy_services(api, app, body, secrets, Vec::new()).await
 }
 
+/// Adds what a deploy changes to its entry in the audit log.
+async fn audit_changes(api: &Shared, app: &str, spec: &AppSpec) -> Result<(), Problem> {
+    let app = app.to_string();
+    let deployed = api.read(move |view| view.app_spec(&app)).await?.unwrap_or_default();
+    for change in rialto_protocol::api::plan::audited_changes(&deployed, spec) {
+        api.trail.detail(&change);
+    }
+    for (name, service) in spec.services.iter().filter(|(name, _)| !deployed.services.contains_key(*name)) {
+        api.trail.detail(&format!("{name}.image {}", service.image));
+    }
+    Ok(())
+}
+
 /// Like [`deploy_with`]. Unless `services` is empty, the deploy leaves all other services as they are.
 async fn deploy_services(
     api: Shared,
@@ -111,6 +124,7 @@ async fn deploy_services(
     let spec = api.with_architectures(&app, spec).await?;
     api.check_bind_mounts(&spec).await?;
     crate::routing::passwords::check_app(&api, &app, &spec, &secrets).await?;
+    audit_changes(&api, &app, &spec).await?;
     let mut answer = admission::commit(api, change, app, spec, secrets, services).await?;
     answer.0.data.remarks.extend(remarks);
     Ok(answer)
@@ -274,7 +288,8 @@ pub async fn wait(
     let unstopped = (!machines.is_empty()).then(|| {
         format!("tasks of {app} may still run on machines that are down, until those return: {}", listed(machines))
     });
-    api.answer(move |view| Ok(Tasks { tasks, remarks: view.remarks().into_iter().chain(unstopped).collect() })).await
+    api.answer(move |view| Ok(Tasks { tasks, remarks: view.remarks_for(&app).into_iter().chain(unstopped).collect() }))
+        .await
 }
 
 /// Returns the reason why no known machine could ever run the app, if there is one.

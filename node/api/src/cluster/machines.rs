@@ -5,11 +5,14 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
+use rialto_operations::findings::reported_symptoms;
+use rialto_protocol::api::findings::lines;
 use rialto_protocol::api::{
     DISK_FAULT, Dependents, DrainReport, Envelope, ErrorCode, MachineRow, Machines, TypedStatus,
 };
 use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::event;
+use rialto_protocol::model::setting::CLUSTER;
 use rialto_protocol::view::{Eligible, View};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -68,14 +71,21 @@ pub async fn version(api: Shared) -> Result<Json<Envelope<Version>>, Problem> {
     api.answer_with(Version { version, protocol, machine: api.machine.clone(), architecture }).await
 }
 
-pub async fn status(api: Shared) -> Result<Json<Envelope<TypedStatus>>, Problem> {
-    let mut warnings = super::disk::warnings(&api).await;
+/// The warnings that only this machine knows.
+pub async fn own_warnings(api: &Shared) -> Vec<String> {
+    let mut warnings = super::disk::warnings(api).await;
     // The other warnings of this machine can name objects of any namespace.
-    let is_admin = api.caller.is_cluster_admin;
-    if is_admin {
-        warnings.extend(super::disk::unrecorded_volumes(&api).await);
+    if api.caller.is_cluster_admin {
+        warnings.extend(super::disk::unrecorded_volumes(api).await);
         warnings.extend(api.warnings.lock().expect("the lock is not poisoned").clone());
+        warnings.extend(api.network.iter().flat_map(|network| network.troubles()));
     }
+    warnings
+}
+
+pub async fn status(api: Shared) -> Result<Json<Envelope<TypedStatus>>, Problem> {
+    let warnings = own_warnings(&api).await;
+    let is_admin = api.caller.is_cluster_admin;
     let refused = api.refused.lock().expect("the lock is not poisoned").clone();
     let network = api.network.clone();
     let survey = Survey::current(&api).await?;
@@ -85,9 +95,10 @@ pub async fn status(api: Shared) -> Result<Json<Envelope<TypedStatus>>, Problem>
         (typed.paths, typed.relays) = (paths, relays);
         let status = &mut typed.status;
         status.warnings.extend(warnings);
-        status.warnings.extend(rialto_operations::upgrade::failure(&view).filter(|_| is_admin));
+        let namespace = view.current_namespace();
+        let reported = reported_symptoms(&view, if is_admin { CLUSTER } else { namespace });
+        status.warnings.extend(lines(&reported, namespace));
         if let Some(network) = network {
-            status.warnings.extend(network.troubles().into_iter().filter(|_| is_admin));
             status.links = network.links();
         }
         for (kind, count) in refused {

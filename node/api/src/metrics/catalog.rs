@@ -117,6 +117,10 @@ catalog! {
         PROXY_UNROUTED: COUNTER "rialto_proxy_unrouted_requests" [] "Requests that matched no route";
     }
 
+    "Findings", "Every peer reports the [findings](findings.md) of the whole cluster." {
+        FINDINGS: GAUGE "rialto_findings" [namespace, kind, severity] "Findings; absent for a kind that has none";
+    }
+
     "Standing forecast", "Every peer reports the last [answer](../clusters/failures.md#the-standing-forecast)." {
         FORECAST_RISKS: GAUGE "rialto_forecast_risks" []
             "Outages that the loss of one machine or rack would cause; absent while there is no answer";

@@ -16,6 +16,7 @@
 
 pub mod catalog;
 pub mod discovery;
+mod findings;
 mod forecast;
 mod forwarding;
 mod logs;

@@ -19,6 +19,7 @@ pub(super) async fn collect(scrape: &mut Scrape, api: &Api, only: Option<String>
     let measured = api.last_measurement.refresh(api).await;
     let disk = api.disk_meter.read(api).await;
     super::volume_backups::collect(scrape, api, only.clone()).await?;
+    super::findings::collect(scrape, api, only.clone()).await?;
     super::notify::collect(scrape, api, only.clone()).await?;
     super::sources::collect(scrape, api, only.clone()).await?;
     super::routes::collect(scrape, api, only.clone()).await?;

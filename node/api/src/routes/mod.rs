@@ -6,6 +6,7 @@
 
 mod app_backups;
 mod audit;
+mod findings;
 mod forecast;
 mod forwarding;
 mod logs;

@@ -37,6 +37,7 @@ pub(super) type Reply<T> = Json<Envelope<T>>;
 pub fn sections() -> Vec<Section> {
     vec![
         cluster_routes(),
+        super::findings::section(),
         super::forecast::section(),
         super::usage::section(),
         monitoring_routes(),

@@ -77,7 +77,7 @@ pub async fn list(
         return Err(Problem::invalid("`service` requires `app`, and `slot` requires `service`").at("query"));
     }
     api.answer(move |view| {
-        let mut remarks = view.remarks();
+        let mut remarks = app.as_ref().map_or_else(|| view.remarks(), |app| view.remarks_for(app));
         remarks.extend(view.conflicts(app.as_deref()));
         let filter = TaskFilter { app, service, slot, all };
         let mut counted = CountedTasks::new(Tasks { tasks: view.tasks(&filter), remarks }, view.restarts(&filter));

@@ -1,5 +1,6 @@
 //! The command of the child process that computes forecasts. `worker` keeps the standing forecast current.
 
+mod images;
 pub(crate) mod worker;
 
 use std::process::Stdio;

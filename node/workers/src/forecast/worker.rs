@@ -15,6 +15,7 @@ use rialto_protocol::rights::{Operation, RightsRequest};
 use rialto_protocol::view::snapshot::Snapshot;
 use tokio::time::{sleep, timeout};
 
+use super::images::Images;
 use super::{Checked, STANDING, command};
 use crate::Context;
 
@@ -25,7 +26,13 @@ const FAILURE_CPU_MS: u64 = 15_000;
 
 pub fn start(context: &Arc<Context>) {
     let began = Instant::now();
-    let worker = Worker { context: context.clone(), began, budget: Budget::default(), accounted: began };
+    let worker = Worker {
+        context: context.clone(),
+        began,
+        budget: Budget::default(),
+        accounted: began,
+        images: Images::default(),
+    };
     supervise(Name::Forecast, &context.closing, worker, |worker| Box::pin(worker.take_turns()));
 }
 
@@ -36,6 +43,7 @@ struct Worker {
     budget: Budget,
     /// The time up to which `budget` is current.
     accounted: Instant,
+    images: Images,
 }
 
 /// The inputs of one check.
@@ -88,7 +96,10 @@ impl Worker {
                 continue;
             }
             settling = Settling::default();
-            let facts = facts(&self.context).await?;
+            let mut facts = facts(&self.context).await?;
+            if let Ok(facts) = &mut facts {
+                facts.image_volumes = self.images.declared_volumes(&self.context).await?;
+            }
             // A failure to read the facts is published once, and leaves an answer for the same cluster in place.
             let is_current = |last: Answer| facts.as_ref().ok().is_none_or(|facts| last.facts == Some(facts.digest()));
             if last.is_some_and(is_current) {
@@ -111,7 +122,7 @@ impl Worker {
         let inputs = self.context.handle.read(move |brain, now| {
             let view = brain.view(now);
             let job = Job::new(&view, known);
-            let snapshot = job.has_services.then(|| view.snapshot());
+            let snapshot = job.needs_simulation().then(|| view.snapshot());
             Inputs { as_of: now.wall, digest: view.placement_digest(), snapshot, job }
         });
         let Inputs { as_of, digest, snapshot, job } = inputs.await.or_closed()?;

@@ -85,6 +85,7 @@ async fn perform(context: Arc<Context>, delivery: Delivery) -> (Delivery, Result
     let Delivery { scope, message, .. } = &delivery;
     let name = &message.target;
     match &result {
+        Ok(None) if message.events.is_empty() => tracing::debug!(scope, name, "sent a heartbeat"),
         Ok(None) => tracing::info!(scope, name, id = message.id, "sent a notification"),
         Ok(Some(missed)) => tracing::warn!(scope, name, problem = missed.problem, "a notification missed recipients"),
         Err(error) => tracing::warn!(scope, name, %error, "cannot send a notification"),

@@ -1,6 +1,6 @@
 //! The keys of volumes, configs and secrets, at the top level and in a service.
 
-use super::Shape::{Command, Dict, Either, Integer, Map, OneOf, Switch, Text};
+use super::Shape::{Command, Dict, Either, Integer, Map, OneOf, Switch, Text, Words};
 use super::{Key, Level, ignored, only, rejected, supported};
 use crate::model::copies::COPIES_MAX;
 use crate::model::protection::KEPT_MAX;
@@ -35,6 +35,7 @@ pub const VOLUME_EXTENSION: Level = Level {
         supported("copies", COPIES, "the number of machines that store the volume, from 1 to 3"),
         supported("min_copies", COPIES, "`fsync` waits while fewer copies are in sync; default 1"),
         supported("sync", OneOf(&["always"]), "`always`: every write is durable before it returns; needs `copies`"),
+        supported("accept", Words, "kinds of findings that `rialto check` does not report for the volume"),
         supported("snapshots", Map(&SNAPSHOTS), "takes snapshots on a schedule"),
         supported(
             "backup",

@@ -325,6 +325,7 @@ pub const EXTENSION: Level = Level {
         supported("gang", Switch, "all tasks start together or not at all"),
         supported("restart_together", Switch, "when one task of a gang fails or is lost, all its tasks start again"),
         supported("keeps_machine", Switch, "a machine pool does not move the tasks in order to shrink"),
+        supported("accept", Words, "kinds of findings that `rialto check` does not report for the service"),
         supported("ordered", Switch, "a new replica starts only when the one before it is healthy"),
         supported("stable_address", Switch, "each replica has an address that outlasts its tasks"),
         supported("apart_from", Words, "never share a machine with these services (`SERVICE` or `APP/SERVICE`)"),

@@ -13,6 +13,7 @@ mod deploys;
 mod drains;
 mod drills;
 mod files;
+pub mod findings;
 mod floating;
 mod frameworks;
 mod images;

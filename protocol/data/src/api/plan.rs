@@ -20,7 +20,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::api::{VOLUME_MISSING, VolumeRow};
+use crate::api::findings::{AppVolume, app_volumes};
+use crate::api::{VOLUME_MISSING, VolumeRow, listed};
 use crate::model::{AppSpec, Mode, Sequence, ServiceSpec, template};
 pub use anonymous::image_volume_note;
 #[doc(hidden)]
@@ -246,6 +247,21 @@ pub fn summary(verb: &str, now: &AppSpec, then: &AppSpec) -> String {
     text
 }
 
+/// The changes of a deploy for the audit log: the names of the settings, and the values that cannot be secret.
+#[doc(hidden)]
+pub fn audited_changes(now: &AppSpec, then: &AppSpec) -> Vec<String> {
+    let mut all = Vec::new();
+    for service in plan("", Some(now), then).services {
+        let name = &service.service;
+        let old_asks = now.services.get(name).map(|old| old.container.asks()).unwrap_or_default();
+        let asks = then.services.get(name).map(|new| new.container.asks()).unwrap_or_default();
+        // An entry has a limited length, and access to the host matters most.
+        all.splice(0..0, asks.iter().filter(|ask| !old_asks.contains(*ask)).map(|ask| format!("{name} needs {ask}")));
+        all.extend(changes(&service, now, then));
+    }
+    all
+}
+
 /// The changes of one service, with the image first.
 fn changes(plan: &ServicePlan, now: &AppSpec, then: &AppSpec) -> Vec<String> {
     let ServicePlan { service, change, .. } = plan;
@@ -325,37 +341,31 @@ fn start_first_notes(app: &str, spec: &AppSpec) -> Vec<String> {
 /// Notes on how volumes with one copy restrict the placement of an app. `volumes` lists the cluster's volumes, if they are
 /// known.
 pub fn volume_notes(app: &str, spec: &AppSpec, volumes: Option<&[VolumeRow]>) -> Vec<String> {
-    let of = |(service, spec): (&String, &ServiceSpec)| {
-        let mounts = spec.container.mounts.volumes.iter();
-        let single = mounts.filter(|volume| spec.options().volume(&volume.path).copies < 2);
-        let names = single.filter_map(|volume| Some(volume.name.as_ref()?.of(app)));
-        let text = names.collect::<BTreeSet<_>>().into_iter().map(|name| {
-            let counts =
-                |row: &&VolumeRow| row.name == name && matches!(row.state.as_str(), "here" | "down" | VOLUME_MISSING);
-            match volumes.map(|rows| rows.iter().find(counts)) {
-                _ if template::is_template(&name) => {
-                    format!("each task of {service} has its own volume {name}, and stays on that volume's machine")
-                }
-                None => format!("{service} runs on the machine that has volume {name}"),
-                Some(None) => {
-                    format!(
-                        "{service} stays on the machine where it first starts, because volume {name} is created there"
-                    )
-                }
-                Some(Some(row)) if row.state == "down" => {
-                    format!("{service} waits for {}, which has volume {name} and is down", row.machine)
-                }
-                Some(Some(row)) if row.state == VOLUME_MISSING => {
-                    format!("{service} waits for volume {name}, whose data is missing on {}", row.machine)
-                }
-                Some(Some(row)) => {
-                    format!("{service} runs only on {}, which has volume {name}", row.machine)
-                }
+    let note = |(name, volume): (String, AppVolume<'_>)| {
+        let users = listed(volume.services.iter().map(|name| name.to_string()));
+        let (s, it) = if volume.services.len() == 1 { ("s", "it") } else { ("", "they") };
+        let counts =
+            |row: &&VolumeRow| row.name == name && matches!(row.state.as_str(), "here" | "down" | VOLUME_MISSING);
+        match volumes.map(|rows| rows.iter().find(counts)) {
+            _ if template::is_template(&name) => {
+                format!("each task of {users} has its own volume {name}, and stays on that volume's machine")
             }
-        });
-        text.collect::<Vec<_>>()
+            None => format!("{users} run{s} on the machine that has volume {name}"),
+            Some(None) => {
+                format!(
+                    "{users} stay{s} on the machine where {it} first start{s}, because volume {name} is created there"
+                )
+            }
+            Some(Some(row)) if row.state == "down" => {
+                format!("{users} wait{s} for {}, which has volume {name} and is down", row.machine)
+            }
+            Some(Some(row)) if row.state == VOLUME_MISSING => {
+                format!("{users} wait{s} for volume {name}, whose data is missing on {}", row.machine)
+            }
+            Some(Some(row)) => format!("{users} run{s} only on {}, which has volume {name}", row.machine),
+        }
     };
-    spec.services.iter().flat_map(of).collect()
+    app_volumes(app, spec).into_iter().filter(|(_, volume)| volume.options.copies < 2).map(note).collect()
 }
 
 // Names of release 0a461c7.

@@ -10,12 +10,17 @@ impl Bind {
     /// Whether the task can store data in the mount, which then stays on its machine.
     #[doc(hidden)]
     pub fn holds_data(&self) -> bool {
+        !self.read_only && self.shows_data()
+    }
+
+    /// Whether the task can read data in the mount that another machine may lack.
+    pub(crate) fn shows_data(&self) -> bool {
         let is_within = |system: &&str| {
             let rest = self.host.strip_prefix(*system);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
         let is_system = self.host.ends_with(".sock") || SYSTEM_PATHS.iter().any(is_within);
-        !self.read_only && self.host.starts_with('/') && !is_system
+        self.host.starts_with('/') && !is_system
     }
 }
 

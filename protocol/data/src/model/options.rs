@@ -3,7 +3,7 @@
 //! A new option is one field of a type in this file. It needs `skip_serializing_if` for its default value, because an
 //! upgrade would otherwise change revisions and restart tasks. Only the accessors here know where options are stored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
@@ -65,6 +65,9 @@ pub struct ServiceOptions {
     /// Whether a pool must not move the service's tasks in order to shrink.
     #[serde(skip_serializing_if = "is_default")]
     pub keeps_machine: bool,
+    /// The kinds of findings that `rialto check` does not report for the service.
+    #[serde(skip_serializing_if = "is_default")]
+    pub accept: BTreeSet<String>,
 }
 
 /// Limits the output that a machine keeps of each task.
@@ -124,6 +127,9 @@ pub struct VolumeOptions {
     /// Without it, the namespace's default applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupPolicy>,
+    /// The kinds of findings that `rialto check` does not report for the volume.
+    #[serde(skip_serializing_if = "is_default")]
+    pub accept: BTreeSet<String>,
 }
 
 /// What the deployed apps say about one named volume.
@@ -278,6 +284,12 @@ impl ServiceOptions {
 }
 
 impl ServiceSpec {
+    /// Whether `x-rialto.accept` names a kind of finding.
+    #[doc(hidden)]
+    pub fn accepts(&self, kind: &str) -> bool {
+        self.options().accept.contains(kind)
+    }
+
     /// The service's options. [`ServiceSpec::revision`] ignores them.
     pub fn options(&self) -> &ServiceOptions {
         &self.metadata.options

@@ -47,6 +47,13 @@ pub fn stable_address(service: Ipv4Addr, slot: &str) -> Option<Ipv4Addr> {
 }
 
 impl Named {
+    /// The name without the suffix that `per_replica` adds.
+    #[doc(hidden)]
+    pub fn declared_name(&self) -> &str {
+        let stem = self.name().strip_suffix(template::SLOT).and_then(|rest| rest.strip_suffix('-'));
+        stem.unwrap_or(self.name())
+    }
+
     /// Whether the name has a placeholder.
     #[doc(hidden)]
     pub fn is_template(&self) -> bool {

@@ -330,7 +330,10 @@ impl ServiceSpec {
         };
         let is_picked = self.network_mode == NetworkMode::Host && port_variable::entries(&self.ports).is_empty();
         let (found, problem) = match named.len() {
-            0 => (variable.or(checked).or(is_picked.then_some(0)), "the service names no TCP port"),
+            0 => (
+                variable.or(checked).or(is_picked.then_some(0)),
+                "the service names no TCP port, and a route does not use the image's EXPOSE",
+            ),
             1 => (named.first().copied(), ""),
             _ => (variable.filter(|port| named.contains(port)), "the service has several ports"),
         };

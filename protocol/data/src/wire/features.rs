@@ -72,6 +72,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_POOL, Flag("logging", |one| one.options().logging != Logging::default()), Some(USUAL_LOGS)),
         (PROTOCOL_TRUST, Flag("x-rialto.drill", |one| one.options().drill.is_some()), None),
         (PROTOCOL_TRUST, Flag("x-rialto.keeps_machine", |one| one.options().keeps_machine), None),
+        (PROTOCOL_TRUST, Flag("x-rialto.accept", accepts_findings), None),
         (PROTOCOL_TRUST, FirstOf(route_option), None),
         (PROTOCOL_TRUST, Flag("a drill", |one| one.container.options().drill.is_some()), None),
     ]
@@ -103,6 +104,10 @@ const USUAL_LOGS: Fallback = Fallback {
 /// A newer feature therefore comes before the fallback of an older one, which might remove it without a word.
 pub fn required_protocol(name: &str, spec: &AppSpec) -> Option<Requirement> {
     highest(FEATURES, name, spec)
+}
+
+fn accepts_findings(service: &ServiceSpec) -> bool {
+    !service.options().accept.is_empty() || service.options().volumes().any(|(_, volume)| !volume.accept.is_empty())
 }
 
 fn highest(rows: &[Row], name: &str, spec: &AppSpec) -> Option<Requirement> {

@@ -1,30 +1,38 @@
 //! The standing forecast: what would stay down after the loss of each machine and each rack.
 //!
 //! One peer simulates the losses after the cluster has changed, and publishes the [`Answer`] as a report. Every peer
-//! compares the answer's digest with its own ledger, so none shows an outdated answer as current.
+//! compares the answer's digest with its own ledger, so none shows an outdated answer as current. Each reader adds the
+//! ties and the present outages from its own ledger, so those never wait for a check.
 //!
 //! | Module | Contents |
 //! |---|---|
 //! | `losses` | The losses to check, and the facts that the ledger lacks |
 //! | `outage` | The comparison of the services before and after one loss |
 //! | `risk` | The outages of all losses, grouped for users |
+//! | `assumptions` | What lies outside the cluster, and cannot be judged |
 //! | `pace` | The wait for a settled cluster, and the CPU budget |
 //!
 //! # Invariants
 //!
 //! - A new input of placement belongs in that digest, or in the forecast's `Facts`.
 
+mod assumptions;
 mod losses;
 mod outage;
 mod pace;
 mod risk;
 
+use std::collections::BTreeSet;
+
+use rialto_protocol::api::listed;
+use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::model::setting::{CLUSTER, Topic};
-use rialto_protocol::view::View;
+use rialto_protocol::view::{TieKind, View};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::findings::failing_routes;
 pub use losses::{Facts, Job, Loss};
 pub use outage::{Cause, Outage, outages};
 pub use pace::{Budget, SETTLE_MS, Settling};
@@ -87,6 +95,8 @@ pub struct Answer {
     pub facts: Option<u64>,
     findings: Findings,
     error: Option<String>,
+    /// Whether something was down, so that the check did not cover it.
+    saw_outage: bool,
 }
 
 impl Topic for Answer {
@@ -99,15 +109,28 @@ impl Answer {
     pub fn new(view: &View<'_>, as_of: u64, digest: u64, facts: Option<u64>, found: Result<Findings, String>) -> Self {
         let version = latest(view).map_or(0, |answer| answer.version).saturating_add(1);
         let error = found.as_ref().err().map(|error| error.chars().take(ERROR_MAX).collect());
-        Self { version, as_of, digest, facts, findings: found.unwrap_or_default().trimmed(), error }
+        Self {
+            version,
+            as_of,
+            digest,
+            facts,
+            findings: found.unwrap_or_default().trimmed(),
+            error,
+            saw_outage: !view.outages().is_empty(),
+        }
     }
 
     /// The text of the event that reports this answer. `None` if it says the same as the one before it.
     pub fn news(&self, view: &View<'_>) -> Option<String> {
-        let lines = |answer: &Self| answer.findings.risks(view, CLUSTER).into_iter().map(|risk| risk.text).collect();
-        let before: Vec<String> = latest(view).as_ref().map(lines).unwrap_or_default();
-        let now: Vec<String> = lines(self);
-        let text = || if now.is_empty() { self.findings.summary(&[]) } else { now.join("; ") };
+        let lines = |answer: &Self| texts(with_ties(view, answer.findings.clone()).risks(view, CLUSTER));
+        let before = latest(view).map(|answer| texts(answer.findings.risks(view, CLUSTER))).unwrap_or_default();
+        let now = texts(self.findings.risks(view, CLUSTER));
+        let text = || match lines(self) {
+            all if all.is_empty() => {
+                outage(view, CLUSTER, &self.findings).unwrap_or_else(|| self.findings.summary(&[]))
+            }
+            all => all.join("; "),
+        };
         (self.error.is_none() && now != before).then(text)
     }
 }
@@ -139,14 +162,17 @@ pub enum State {
 pub struct StandingForecast {
     pub mode: Mode,
     pub state: State,
-    /// Whether the loss of any one machine leaves nothing down. It is `null` unless the state is `current`.
+    /// Whether everything works, and still would after the loss of any one machine. It is `null` unless the state is `current`.
     pub survives: Option<bool>,
     /// The state and the answer in one line.
     pub summary: String,
     /// When the last check read the cluster, in RFC 3339.
     pub checked_at: Option<String>,
-    /// What that check found.
+    /// What that check found, and the risks that need no check.
     pub risks: Vec<Risk>,
+    /// What the forecast cannot judge, and takes for granted.
+    #[serde(default)]
+    pub assumptions: Vec<String>,
 }
 
 fn mode(view: &View<'_>) -> Mode {
@@ -181,38 +207,91 @@ pub fn latest(view: &View<'_>) -> Option<Answer> {
     reports.max_by_key(|report| (report.value.version, report.peer)).map(|report| report.value)
 }
 
+fn with_ties(view: &View<'_>, mut findings: Findings) -> Findings {
+    findings.add_ties(view, view.machine_ties(&|_, _| Vec::new()));
+    findings
+}
+
+fn texts(risks: Vec<Risk>) -> Vec<String> {
+    risks.into_iter().map(|risk| risk.text).collect()
+}
+
+/// Says what does not work in a scope now.
+fn outage(view: &View<'_>, scope: &str, findings: &Findings) -> Option<String> {
+    let all = view.outages().into_iter().chain(failing_routes(view));
+    let own = all.filter(|one| scope == CLUSTER || one.namespace.as_deref() == Some(scope));
+    let mut names: BTreeSet<String> = own.map(|finding| finding.subject).collect();
+    names.extend(findings.lacks_quorum.then(|| "the lock group".into()));
+    (!names.is_empty()).then(|| format!("no all-clear during the outage of {}", listed(names)))
+}
+
 /// The forecast for a namespace, or with [`CLUSTER`] for all.
 pub fn standing(view: &View<'_>, scope: &str) -> StandingForecast {
-    let (mode, summary) = (mode(view), "the first check has not finished".to_string());
-    let none =
-        StandingForecast { mode, state: State::Pending, survives: None, summary, checked_at: None, risks: Vec::new() };
+    let mut forecast = StandingForecast {
+        mode: mode(view),
+        state: State::Pending,
+        survives: None,
+        summary: "the first check has not finished".into(),
+        checked_at: None,
+        risks: Vec::new(),
+        assumptions: Vec::new(),
+    };
     if let Some(reason) = why_off(view) {
-        return StandingForecast { state: State::Off, summary: reason.into(), ..none };
+        return StandingForecast { state: State::Off, summary: reason.into(), ..forecast };
     }
-    let Some(answer) = latest(view) else { return none };
-    let (checked_at, risks) = (Some(rfc3339(answer.as_of)), answer.findings.risks(view, scope));
-    let (state, summary) = match &answer.error {
+    let answer = latest(view);
+    let findings = with_ties(view, answer.as_ref().map(|answer| answer.findings.clone()).unwrap_or_default());
+    forecast.risks = findings.risks(view, scope);
+    forecast.assumptions = assumptions::of_scope(view, scope);
+    let Some(answer) = answer else { return forecast };
+    forecast.checked_at = Some(rfc3339(answer.as_of));
+    let risks = &forecast.risks;
+    (forecast.state, forecast.summary) = match &answer.error {
         // The error can name the tasks of any namespace.
         Some(error) if scope == CLUSTER => (State::Failed, format!("the last check failed: {error}")),
         Some(_) => (State::Failed, "the last check failed".into()),
-        None if !answer.findings.is_conclusive(&risks) => {
+        None if !findings.is_conclusive(risks) => {
             (State::Failed, "the last check found too many risks to list them all".into())
         }
-        None if answer.digest == view.placement_digest() => (State::Current, answer.findings.summary(&risks)),
+        None if answer.digest == view.placement_digest() => {
+            let outage = outage(view, scope, &findings);
+            forecast.survives = Some(outage.is_none() && risks.iter().all(|risk| risk.machines.is_empty()));
+            (State::Current, outage.unwrap_or_else(|| findings.summary(risks)))
+        }
         None => {
-            let found = if risks.is_empty() { "no risk" } else { "these risks" };
-            (State::Outdated, format!("checking again, because the cluster has changed; the last check found {found}"))
+            let found = if risks.is_empty() { "no risk is" } else { "these risks are" };
+            (State::Outdated, format!("checking again, because the cluster has changed; {found} known so far"))
         }
     };
-    let survives = (state == State::Current).then(|| risks.iter().all(|risk| risk.machines.is_empty()));
-    StandingForecast { mode, state, survives, summary, checked_at, risks }
+    forecast
 }
 
 /// One sentence for each risk in a namespace, or with [`CLUSTER`] in all. `None` while there is no answer.
 ///
-/// An answer counts until the next one replaces it, so the result does not change while a check is in progress.
+/// An answer counts until the next one replaces it, so its risks do not change while a check is in progress.
 pub fn risks(view: &View<'_>, scope: &str) -> Option<Vec<String>> {
     let answer = latest(view).filter(|answer| answer.error.is_none() && is_on(view))?;
-    let risks = answer.findings.risks(view, scope);
-    answer.findings.is_conclusive(&risks).then(|| risks.into_iter().map(|risk| risk.text).collect())
+    let findings = with_ties(view, answer.findings);
+    let risks = findings.risks(view, scope);
+    findings.is_conclusive(&risks).then(|| texts(risks))
+}
+
+/// Whether a scope without [`risks`] may be told that it survives.
+pub(crate) fn is_all_clear(view: &View<'_>, scope: &str) -> bool {
+    latest(view).is_some_and(|answer| {
+        is_on(view)
+            && answer.error.is_none()
+            && answer.findings.is_conclusive(&[])
+            && outage(view, scope, &answer.findings).is_none()
+            && (!answer.saw_outage || answer.digest == view.placement_digest())
+    })
+}
+
+/// Says what the loss of these machines costs beyond the tasks that stay pending.
+#[doc(hidden)]
+pub fn broken_ties(view: &View<'_>, lost: &[PeerId]) -> Vec<String> {
+    let mut ties = view.machine_ties(&|_, _| Vec::new());
+    ties.retain(|tie| !matches!(tie.kind, TieKind::Volume | TieKind::Constraint));
+    ties.retain(|tie| tie.machines.iter().all(|machine| lost.contains(machine)));
+    BTreeSet::from_iter(ties.iter().map(|tie| Outage::of_tie(view, tie).effect(CLUSTER))).into_iter().collect()
 }

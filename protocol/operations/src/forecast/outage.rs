@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use rialto_protocol::api::MachineReason;
+use rialto_protocol::base::ids::AppId;
+use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::shipped::is_shipped;
-use rialto_protocol::view::{ServiceOutlook, View};
+use rialto_protocol::view::{ServiceOutlook, Tie, TieKind, View};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -28,20 +30,48 @@ pub enum Cause {
     Limit,
     /// No other machine meets the service's placement rules.
     Placement,
+    /// The service uses data or a device that no other machine is known to have.
+    LocalData,
+    /// No other machine serves the address at which clients connect.
+    Address,
+    /// Machines behind different routers lose their only relay.
+    Relay,
+    /// The machine with the other copy of a volume is drained.
+    Drain,
+    /// The tasks may fit only in some orders of placement, and the cluster is too large to try those.
+    Tight,
     /// Any other cause, such as a dependency or a long `lost_after`.
     #[serde(other)]
     Other,
 }
 
-/// A service, or the lock group, that stays down.
+impl Cause {
+    pub(crate) fn cure(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Room | Self::Tight => "add a machine, or lower the reservations",
+            Self::Volume => "wait for the second copy, or add a machine for it in another rack",
+            Self::Copies => "mirror all volumes of its tasks, with `copies` above `min_copies`",
+            Self::Image => "wait for the second copy, or use a registry",
+            Self::Quorum => "run three machines or more, with no majority of the voters in one rack",
+            Self::Limit => "raise the limit with `rialto namespace set`",
+            Self::Placement => "let one more machine meet its placement rules",
+            Self::Address => "let a second machine serve the port or hold the address",
+            Self::Relay => "add a second machine that the others can dial",
+            Self::Drain => "end the drain with `rialto machine undrain`, or add a machine for the copy",
+            Self::LocalData | Self::Other => return None,
+        })
+    }
+}
+
+/// A service, or a part of the cluster, that stays down.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outage {
-    /// The namespace with its incarnation, and `APP.SERVICE`. `None` stands for the lock group.
+    /// The namespace with its incarnation, and `APP.SERVICE`. `None` stands for the lock group, or else for `object`.
     pub(super) service: Option<(String, u32, String)>,
     /// Whether some of its tasks still run.
     pub(super) is_partial: bool,
     pub(super) cause: Cause,
-    /// The name of the volume or the image. Shipped files have none.
+    /// The volume, image, data, address or machines that the cause concerns. Shipped files have no name.
     pub(super) object: Option<String>,
 }
 
@@ -50,14 +80,57 @@ impl Outage {
         Self { service: None, is_partial: false, cause: Cause::Quorum, object: None }
     }
 
-    /// The cause in words.
-    pub(super) fn reason(&self) -> String {
+    pub(super) fn of_service(view: &View<'_>, app: &AppId, name: &str, cause: Cause) -> Self {
+        let service = (app.namespace.clone(), view.incarnation_of(&app.namespace), format!("{}.{name}", app.name));
+        Self { service: Some(service), is_partial: false, cause, object: None }
+    }
+
+    pub(super) fn of_tie(view: &View<'_>, tie: &Tie) -> Self {
+        let cause = match tie.kind {
+            TieKind::Volume => Cause::Volume,
+            TieKind::Constraint => Cause::Placement,
+            TieKind::LocalData => Cause::LocalData,
+            TieKind::Address => Cause::Address,
+            TieKind::Relay => Cause::Relay,
+            _ => Cause::Other,
+        };
+        let service = tie.service.as_ref().and_then(|(app, name)| Self::of_service(view, app, name, cause).service);
+        Self {
+            service,
+            is_partial: tie.is_partial,
+            cause,
+            object: Some(tie.object.clone()).filter(|one| !one.is_empty()),
+        }
+    }
+
+    /// What happens, for a reader in `scope`.
+    pub(super) fn effect(&self, scope: &str) -> String {
+        let object = self.object.as_deref().unwrap_or("the lock group");
+        let subject = match &self.service {
+            None => object.into(),
+            Some((namespace, _, name)) if namespace == scope || namespace == NAMESPACE => name.clone(),
+            Some((namespace, _, name)) => format!("{name} in namespace {namespace}"),
+        };
+        match self.cause {
+            Cause::LocalData => format!("{subject} may lose {object}: no other machine is known to have that"),
+            Cause::Address if self.service.is_some() => {
+                format!("clients lose {subject}: no other machine serves {object}")
+            }
+            Cause::Address => format!("{subject} stays down: no other machine can serve it"),
+            Cause::Relay => format!("{subject} may lose contact with each other, and the quorum: no other relay"),
+            Cause::Tight => format!("{subject} may stay down: little room on the other machines"),
+            _ => format!("{subject} stays {}: {}", if self.is_partial { "partly down" } else { "down" }, self.reason()),
+        }
+    }
+
+    fn reason(&self) -> String {
         match (self.cause, &self.object) {
             (Cause::Room, _) => "no room on the other machines".into(),
             (Cause::Volume, Some(volume)) => format!("the only copy of volume {volume}"),
             (Cause::Copies, Some(volume)) => format!("too few copies of volume {volume}"),
             (Cause::Image, Some(image)) => format!("the only copy of image {image}"),
             (Cause::Image, None) => "the only copy of its shipped files".into(),
+            (Cause::Drain, Some(machine)) => format!("its volume's other copy is on {machine}, which is drained"),
             (Cause::Quorum, _) => "no quorum".into(),
             (Cause::Limit, _) => "its namespace's limit allows no replacement".into(),
             (Cause::Placement, _) => "no other machine meets its placement rules".into(),
@@ -89,15 +162,35 @@ pub fn outages(
             (Some(_), _) if !has_quorum => (Cause::Quorum, None),
             (Some((name, true)), _) => (Cause::Copies, Some(name.clone())),
             (None, Some(image)) => (Cause::Image, Some(image.clone()).filter(|image| !is_shipped(image))),
-            (None, None) if !has_lost_tasks => return None,
+            (None, None) if now.is_global && then.running > 0 && now.running + now.waiting == 0 => {
+                (Cause::Placement, None)
+            }
+            (None, None) if !has_lost_tasks => (later_obstacle(then, now, has_quorum)?, None),
             (None, None) if now.is_guarded && !has_quorum => (Cause::Quorum, None),
             (None, None) => (cause_of(&refusals(now)), None),
         };
-        let namespace = &now.app.namespace;
-        let service = (namespace.clone(), after.incarnation_of(namespace), format!("{}.{}", now.app.name, now.service));
-        Some(Outage { service: Some(service), is_partial: has_lost_tasks && now.running > 0, cause, object })
+        // A service runs on a drained machine that has its mirror, but a job does not.
+        let is_drained = cause == Cause::Placement && now.is_dormant
+            || cause == Cause::Room && refusals(now).iter().any(|reason| reason.code == "draining");
+        let (cause, object) = match &now.drained_holder {
+            Some(machine) if is_drained => (Cause::Drain, Some(machine.clone())),
+            _ => (cause, object),
+        };
+        let outage = Outage::of_service(after, &now.app, &now.service, cause);
+        Some(Outage { is_partial: has_lost_tasks && now.running > 0, object, ..outage })
     };
     after.service_outlooks().iter().filter_map(outage).collect()
+}
+
+/// Why a schedule or a sleeping service could no longer start a task.
+fn later_obstacle(then: &ServiceOutlook, now: &ServiceOutlook, has_quorum: bool) -> Option<Cause> {
+    let (has_machine, has_room) = now.can_start?;
+    let (had_machine, had_room) = then.can_start.unwrap_or((true, true));
+    match () {
+        () if had_machine && !has_machine => Some(Cause::Placement),
+        () if had_room && !has_room => Some(Cause::Room),
+        () => (now.is_guarded && !has_quorum).then_some(Cause::Quorum),
+    }
 }
 
 /// The cause that an operator must remove first.

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use rialto_protocol::base::codec::encode;
 use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::setting::{CLUSTER, VALUE_BYTES_MAX};
-use rialto_protocol::view::View;
+use rialto_protocol::view::{Tie, View};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +13,8 @@ use super::{Cause, Loss, Outage};
 
 /// The most bytes that the outages take in a report. The rest is for the other fields.
 const BYTES_MAX: usize = VALUE_BYTES_MAX * 3 / 4;
+/// No further ties are added to this many findings.
+const FINDINGS_MAX: usize = 2_000;
 /// The most machines and racks that a sentence names.
 const NAMED_MAX: usize = 5;
 
@@ -21,9 +22,9 @@ const NAMED_MAX: usize = 5;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Risk {
-    /// The service's namespace. It is `null` for the lock group.
+    /// The service's namespace. It is `null` for a part of the cluster, such as the lock group.
     pub namespace: Option<String>,
-    /// `APP.SERVICE`. It is `null` for the lock group.
+    /// `APP.SERVICE`. It is `null` for a part of the cluster, such as the lock group.
     pub service: Option<String>,
     /// Whether some of the service's tasks would still run.
     pub partial: bool,
@@ -55,6 +56,8 @@ pub struct Findings {
     has_racks: bool,
     /// Whether a namespace has lost all its findings to the size limit.
     is_incomplete: bool,
+    /// Whether the lock group had no quorum before any loss.
+    pub(super) lacks_quorum: bool,
 }
 
 impl Findings {
@@ -65,8 +68,14 @@ impl Findings {
     /// Notes an outage. The losses of machines must come before those of racks.
     pub fn add(&mut self, loss: &Loss, outage: Outage) {
         let explains = |known: &Finding| {
-            (&known.outage.service, known.outage.cause) == (&outage.service, outage.cause)
-                && known.peers.iter().any(|peer| loss.machines.contains(peer))
+            let is_same_cause = known.outage.cause == outage.cause;
+            // One reason is enough for a service and a machine.
+            let is_same = match &outage.service {
+                Some(_) => known.outage.service == outage.service && (is_same_cause || !loss.is_rack),
+                None => known.outage == outage,
+            };
+            let names = if loss.is_rack { &known.racks } else { &known.machines };
+            is_same && (names.contains(&loss.name) || known.peers.iter().any(|peer| loss.machines.contains(peer)))
         };
         if self.all.iter().any(explains) {
             return;
@@ -81,6 +90,24 @@ impl Findings {
         } else {
             finding.machines.push(loss.name.clone());
             finding.peers.extend(&loss.machines);
+        }
+    }
+
+    /// Notes the ties that one machine or one rack breaks.
+    pub(super) fn add_ties(&mut self, view: &View<'_>, ties: Vec<Tie>) {
+        for tie in ties {
+            if self.all.len() >= FINDINGS_MAX {
+                self.is_incomplete = true;
+                return;
+            }
+            let name = match tie.machines[..] {
+                [only] => Some(view.name_of(&only)),
+                _ => view.common_rack(&tie.machines),
+            };
+            if let Some(name) = name {
+                let outage = Outage::of_tie(view, &tie);
+                self.add(&Loss::new(name, tie.machines), outage);
+            }
         }
     }
 
@@ -135,22 +162,16 @@ impl Findings {
 impl Finding {
     fn risk(&self, scope: &str) -> Risk {
         let Outage { service, is_partial, cause, .. } = &self.outage;
-        let subject = match service {
-            None => "the lock group".into(),
-            Some((namespace, _, name)) if namespace == scope || namespace == NAMESPACE => name.clone(),
-            Some((namespace, _, name)) => format!("{name} in namespace {namespace}"),
-        };
         let racks = self.racks.iter().map(|rack| format!("rack {rack}"));
-        let (losses, partly) = (any_of(self.machines.iter().cloned().chain(racks).collect()), *is_partial);
-        let state = if partly { "partly down" } else { "down" };
+        let losses = any_of(self.machines.iter().cloned().chain(racks).collect());
         Risk {
             namespace: service.as_ref().map(|(namespace, ..)| namespace.clone()),
             service: service.as_ref().map(|(.., name)| name.clone()),
-            partial: partly,
+            partial: *is_partial,
             cause: *cause,
             machines: self.machines.clone(),
             racks: self.racks.clone(),
-            text: format!("if {losses} is lost, {subject} stays {state}: {}", self.outage.reason()),
+            text: format!("if {losses} is lost, {}", self.outage.effect(scope)),
         }
     }
 }
@@ -171,7 +192,7 @@ mod tests {
 
     fn loss(name: &str, machines: &[u8]) -> Loss {
         let machines: Vec<PeerId> = machines.iter().map(|id| PeerId([*id; 32])).collect();
-        Loss { name: name.into(), is_rack: machines.len() > 1, machines }
+        Loss::new(name.into(), machines)
     }
 
     fn no_room(namespace: &str, service: &str) -> Outage {

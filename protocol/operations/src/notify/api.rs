@@ -59,12 +59,26 @@ pub struct NotifyBody {
     /// Further certificate authorities to trust, in PEM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
+    /// Makes a webhook a heartbeat: it gets a `GET` at this interval in ms, and no incidents. From 5 s to a day.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heartbeat_ms: Option<u64>,
 }
 
 impl NotifyBody {
     pub fn new(name: impl Into<String>, kind: NotifyKind, url: impl Into<String>) -> Self {
         let (name, url) = (name.into(), url.into());
-        Self { name, kind, url, user: None, password: None, from: None, to: Vec::new(), helo: None, ca: None }
+        Self {
+            name,
+            kind,
+            url,
+            user: None,
+            password: None,
+            from: None,
+            to: Vec::new(),
+            helo: None,
+            ca: None,
+            heartbeat_ms: None,
+        }
     }
 }
 
@@ -85,6 +99,9 @@ pub struct NotifyRow {
     pub kind: NotifyKind,
     /// The server's host, and the recipients of a mail.
     pub destination: String,
+    /// The interval of a heartbeat, in ms.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heartbeat_ms: Option<u64>,
     pub added_by: String,
     /// The machine that sends its messages now.
     pub sender: Option<String>,
@@ -109,6 +126,7 @@ impl NotifyRow {
             name: target.name,
             kind: target.value.kind,
             destination: target.value.destination,
+            heartbeat_ms: target.value.heartbeat_ms,
             added_by: target.user,
             sender: view.worker_for(&journal.work()).map(|peer| view.name_of(&peer)),
             attempted_at: (journal.last.number > 0).then(|| rfc3339(journal.last.at)),

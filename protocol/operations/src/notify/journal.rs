@@ -88,6 +88,9 @@ pub(super) struct Detail {
     subject: String,
     text: String,
     since: u64,
+    /// The key of the incident that explains this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<u64>,
 }
 
 impl Entry {
@@ -141,6 +144,7 @@ impl Journal {
             subject: shortened(&trouble.subject, SUBJECT_BYTES_MAX),
             text: shortened(&trouble.text, TEXT_BYTES_MAX),
             since: entry.detail.as_ref().map_or(now, |detail| detail.since),
+            cause: None,
         });
         let at = now.max(self.horizon.max(entry.at).saturating_add(1));
         self.entries.insert(key, Entry { is_sent: false, is_open: true, stage: trouble.stage, at, ..entry });
@@ -196,13 +200,26 @@ impl Journal {
 
     /// The latest event of an entry, unless it is finished.
     pub fn event(&self, key: u64, entry: &Entry) -> Option<NotifyEvent> {
-        let Detail { kind, namespace, subject, text, since } = entry.detail.clone()?;
-        let incident = format!("{:016x}", digest(&[&self.target, &key.to_string(), &entry.episode.to_string()]));
+        let Detail { kind, namespace, subject, text, since, cause } = entry.detail.clone()?;
+        let incident = self.incident(key, entry);
+        let cause = cause.and_then(|key| Some(self.incident(key, self.entries.get(&key)?)));
         let (state, id) = match entry.step {
             _ if !entry.is_open => (NotifyState::Resolved, format!("{incident}-resolved")),
             0 => (NotifyState::Firing, format!("{incident}-0")),
             step => (NotifyState::Changed, format!("{incident}-{step}")),
         };
-        Some(NotifyEvent { id, incident, state, kind, namespace, subject, text, since: rfc3339(since) })
+        Some(NotifyEvent { id, incident, state, kind, namespace, subject, text, since: rfc3339(since), cause })
+    }
+
+    fn incident(&self, key: u64, entry: &Entry) -> String {
+        format!("{:016x}", digest(&[&self.target, &key.to_string(), &entry.episode.to_string()]))
+    }
+
+    /// Notes that one open incident explains another.
+    pub fn blame(&mut self, key: u64, cause: u64) {
+        let cause = self.entries.get(&cause).filter(|entry| entry.is_open).map(|_| cause);
+        if let Some(detail) = self.entries.get_mut(&key).and_then(|entry| entry.detail.as_mut()) {
+            detail.cause = cause;
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! Messages and their wording.
 
+use std::collections::BTreeMap;
+
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::setting::{CLUSTER, Setting};
@@ -7,7 +9,7 @@ use rialto_protocol::view::{Trouble, View};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::survey::{FORECAST, OVERFLOW, QUORUM_LOST, SOURCE_FAILED, UPGRADE_STOPPED};
+use super::survey::OVERFLOW;
 use super::{Target, digest};
 
 /// The maximum length of the event in a title, in bytes.
@@ -42,6 +44,9 @@ pub struct NotifyEvent {
     pub text: String,
     /// When the incident was recorded, in RFC 3339.
     pub since: String,
+    /// The `incident` that explains this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
 }
 
 impl NotifyEvent {
@@ -73,7 +78,7 @@ pub struct NotifyMessage {
     pub title: String,
     /// One line for each event.
     pub text: String,
-    /// The most urgent come first.
+    /// The most urgent come first, and each consequence follows its cause.
     pub events: Vec<NotifyEvent>,
 }
 
@@ -83,7 +88,13 @@ impl NotifyMessage {
         events.sort_by_cached_key(|one| {
             (one.state, one.kind == OVERFLOW, one.namespace.clone(), one.kind.clone(), one.subject.clone())
         });
-        let (lines, cluster) = (Vec::from_iter(events.iter().map(NotifyEvent::line)), view.cluster_id().hex());
+        let ranks = events.iter().enumerate().map(|(at, event)| {
+            let cause = position_of_cause(event, &events);
+            (cause.unwrap_or(at), cause.is_some(), at)
+        });
+        let events: Vec<_> = BTreeMap::from_iter(ranks.zip(events.clone())).into_values().collect();
+        let lines = lines(&events);
+        let cluster = view.cluster_id().hex();
         // What follows a semicolon is advice.
         let first = lines.first().and_then(|line| line.split(';').next()).unwrap_or_default();
         let more = if lines.len() > 1 { format!(", and {} more", lines.len() - 1) } else { String::new() };
@@ -96,6 +107,11 @@ impl NotifyMessage {
             text: lines.join("\n"),
             events,
         }
+    }
+
+    /// One line for each event. A consequence is indented under its cause.
+    pub fn lines(&self) -> Vec<String> {
+        lines(&self.events)
     }
 
     /// The message with which a user tries a target.
@@ -111,9 +127,19 @@ impl NotifyMessage {
             subject: target.name.clone(),
             text: shortened(&format!("{user} is trying the target {}", target.name), usize::MAX),
             since: rfc3339(now),
+            cause: None,
         };
         Self::new(view, target, vec![event])
     }
+}
+
+fn position_of_cause(event: &NotifyEvent, all: &[NotifyEvent]) -> Option<usize> {
+    all.iter().position(|other| Some(&other.incident) == event.cause.as_ref() && other.state == event.state)
+}
+
+fn lines(events: &[NotifyEvent]) -> Vec<String> {
+    let indent = |event: &NotifyEvent| if position_of_cause(event, events).is_some() { "  - " } else { "" };
+    events.iter().map(|event| format!("{}{}", indent(event), event.line())).collect()
 }
 
 /// The text of a recovery. It also holds if the subject was removed.
@@ -122,16 +148,25 @@ pub(super) fn recovery(kind: &str, subject: &str, is_forecast_off: bool) -> Stri
         Trouble::MACHINE_DOWN => format!("machine {subject} is no longer down"),
         Trouble::DISK_FILLING => format!("the disk of {subject} is no longer short of space"),
         Trouble::TASK_FAILING => format!("{subject} no longer keeps failing"),
+        Trouble::SERVICE_DOWN => format!("{subject} no longer lacks tasks"),
+        Trouble::ROUTE_ERRORS => format!("the route {subject} no longer answers with errors"),
+        Trouble::ROUTE_UNSERVED => format!("the route {subject} needs no more attention"),
+        Trouble::VOLUME_BLOCKED => format!("volume {subject} is no longer blocked"),
+        Trouble::VOLUME_DEGRADED => format!("volume {subject} is no longer degraded"),
+        Trouble::VOLUME_FULL => format!("volume {subject} is no longer short of space"),
+        Trouble::VOLUME_DAMAGED => format!("volume {subject} needs no more repair"),
+        Trouble::BACKUP_MISSING => format!("volume {subject} no longer awaits its first backup"),
+        Trouble::BACKUP_UNPROVEN => format!("{subject} no longer awaits a drill"),
         Trouble::ROLLOUT_FAILED => format!("{subject} no longer has a failed rollout"),
         Trouble::JOB_FAILED => format!("the job {subject} no longer fails"),
         Trouble::BACKUP_FAILED => format!("the backup of {subject} no longer fails"),
         Trouble::CERTIFICATE_EXPIRING => format!("the certificate for {subject} needs no more attention"),
         Trouble::TOKEN_EXPIRING => format!("the token {subject} was revoked, or expired an hour ago"),
-        QUORUM_LOST => "the lock group has a quorum again".into(),
-        SOURCE_FAILED => format!("source {subject} no longer fails"),
-        UPGRADE_STOPPED => "the stopped upgrade was cancelled or started again".into(),
-        FORECAST if is_forecast_off => "forecast: it is off, so its risks may remain".into(),
-        FORECAST => "forecast: survives the loss of any one machine".into(),
+        Trouble::QUORUM_LOST => "the lock group has a quorum again".into(),
+        Trouble::SOURCE_FAILED => format!("source {subject} no longer fails"),
+        Trouble::UPGRADE_STOPPED => "the stopped upgrade was cancelled or started again".into(),
+        Trouble::FORECAST if is_forecast_off => "forecast: it is off, so its risks may remain".into(),
+        Trouble::FORECAST => "forecast: survives the loss of any one machine".into(),
         OVERFLOW => "all incidents are reported one by one again".into(),
         _ => format!("{kind} of {subject} has ended"),
     }

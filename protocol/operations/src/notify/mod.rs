@@ -34,6 +34,7 @@ use serde::{Deserialize, Serialize};
 pub use api::{NotifyBody, NotifyKind, NotifyRow, NotifyTargets, rows};
 pub use message::{NotifyEvent, NotifyMessage, NotifyState};
 pub use notifier::{Delivery, Notifier, Step};
+pub(crate) use survey::FILLING;
 pub use survey::{DiskLevel, Facts};
 
 /// The setting of a target. Its URL and credentials are in a secret.
@@ -46,6 +47,9 @@ pub struct Target {
     pub kind: NotifyKind,
     /// The part of the destination that is not secret.
     pub destination: String,
+    /// With an interval in ms, the target gets heartbeats instead of incidents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heartbeat_ms: Option<u64>,
 }
 
 impl Topic for Target {
@@ -60,7 +64,7 @@ impl Target {
             CLUSTER => format!("{SETTING_PREFIX}notify/{id:016x}"),
             _ => format!("{SETTING_PREFIX}notify/{scope}/{}/{id:016x}", view.incarnation_of(scope)),
         };
-        Self { secret, kind, destination }
+        Self { secret, kind, destination, heartbeat_ms: None }
     }
 }
 
@@ -81,7 +85,7 @@ pub fn orphaned_secrets(view: &View<'_>) -> Vec<String> {
 }
 
 /// A hash that every peer and every version computes alike.
-fn digest(parts: &[&str]) -> u64 {
+pub(crate) fn digest(parts: &[&str]) -> u64 {
     let hash = blake3::hash(parts.join("\0").as_bytes());
     hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

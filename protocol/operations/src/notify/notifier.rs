@@ -161,9 +161,11 @@ impl Watch {
         if self.is_delivering {
             return None;
         }
-        let entries = sender.step(&mut self.journal, troubles, now);
+        let heartbeat_ms = target.value.heartbeat_ms;
+        let entries = if heartbeat_ms.is_some() { Vec::new() } else { sender.step(&mut self.journal, troubles, now) };
         let events: Vec<_> = entries.iter().filter_map(|(key, entry)| self.journal.event(*key, entry)).collect();
-        self.is_delivering = !events.is_empty();
+        self.is_delivering =
+            !events.is_empty() || heartbeat_ms.is_some_and(|ms| sender.is_beat_due(&self.journal, ms, now));
         self.is_delivering.then(|| Delivery {
             secret: target.value.secret.clone(),
             scope: target.scope.clone(),

@@ -1,29 +1,37 @@
-//! Collects the troubles of the cluster, and selects those that a scope may learn of.
+//! Selects the findings that a scope's targets follow, and defines the facts that each machine reports for them.
 
 use std::collections::BTreeMap;
 
-use rialto_protocol::base::time::rfc3339;
-use rialto_protocol::model::namespace::cli_for;
 use rialto_protocol::model::setting::{CLUSTER, Topic};
 use rialto_protocol::view::{Trouble, View};
+use rialto_protocol::wire::PROTOCOL_TRUST;
 use serde::{Deserialize, Serialize};
 
 use super::digest;
-use crate::{forecast, sources, upgrade};
+use crate::{findings, forecast};
 
-pub(super) const QUORUM_LOST: &str = "quorum_lost";
-pub(super) const SOURCE_FAILED: &str = "source_failed";
-pub(super) const UPGRADE_STOPPED: &str = "upgrade_stopped";
-pub(super) const FORECAST: &str = "forecast";
 /// The kind of the incident that stands for those beyond a target's limit.
 pub(super) const OVERFLOW: &str = "overflow";
+const KINDS_OF_PROTOCOL_4: [&str; 11] = [
+    Trouble::MACHINE_DOWN,
+    Trouble::QUORUM_LOST,
+    Trouble::DISK_FILLING,
+    Trouble::TASK_FAILING,
+    Trouble::ROLLOUT_FAILED,
+    Trouble::JOB_FAILED,
+    Trouble::BACKUP_FAILED,
+    Trouble::CERTIFICATE_EXPIRING,
+    Trouble::TOKEN_EXPIRING,
+    Trouble::SOURCE_FAILED,
+    Trouble::UPGRADE_STOPPED,
+];
+/// For this long after the loss of a machine, the forecast's news are only a consequence of it, in ms.
+const AFTERMATH_MS: u64 = 900_000;
 
 /// A disk is filling once less than this percentage and these bytes are free.
-const FILLING: (u64, u64) = (10, 20 << 30);
+pub(crate) const FILLING: (u64, u64) = (10, 20 << 30);
 /// It has recovered once this percentage or these bytes are free.
 const RECOVERED: (u64, u64) = (15, 30 << 30);
-/// A machine's own certificate nears its end in the last quarter of its lifetime, but at most this long, in ms.
-const EXPIRING_MS: u64 = 30 * 86_400_000;
 
 /// How full a disk is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -65,7 +73,7 @@ impl Topic for Facts {
 
 impl Facts {
     /// The name of the report.
-    pub(super) const REPORT: &'static str = "machine";
+    pub(crate) const REPORT: &'static str = "machine";
 }
 
 /// The troubles of one scope, by the key of their incident.
@@ -75,50 +83,21 @@ pub(super) fn key_of(trouble: &Trouble) -> u64 {
     digest(&[trouble.kind, trouble.namespace.as_deref().unwrap_or_default(), &trouble.subject])
 }
 
+/// The key of the trouble that explains this one, if the scope has it.
+pub(super) fn cause_of(trouble: &Trouble, all: &Troubles) -> Option<u64> {
+    let (kind, subject) = trouble.cause.as_ref()?;
+    let keys =
+        [trouble.namespace.as_deref().unwrap_or_default(), ""].map(|namespace| digest(&[kind, namespace, subject]));
+    keys.into_iter().find(|key| all.contains_key(key))
+}
+
 /// The troubles of all scopes, without the forecast.
 pub(super) fn survey(view: &View<'_>) -> Vec<Trouble> {
-    let (mut all, live) = (view.troubles(), view.live_members());
-    let facts = view.reports_of::<Facts>(CLUSTER, Facts::REPORT);
-    for report in facts.iter().filter(|report| report.value.disk != DiskLevel::Fine) {
-        let (name, is_full) = (view.name_of(&report.peer), report.value.disk == DiskLevel::Full);
-        let text = match is_full {
-            true => format!("a disk of {name} is full; tasks fail there until space is freed"),
-            false => format!("a disk of {name} is more than {}% full", 100 - FILLING.0),
-        };
-        let mut trouble = Trouble::new(Trouble::DISK_FILLING, None, name, text);
-        (trouble.machine, trouble.stage) = (Some(report.peer), is_full.into());
-        trouble.is_uncertain = !live.contains(&report.peer);
-        all.push(trouble);
+    let mut all: Vec<_> = findings::symptoms(view, CLUSTER).into_iter().filter_map(Trouble::into_incident).collect();
+    // An older peer that became the sender would report an incident that it does not know as ended.
+    if !view.all_support(PROTOCOL_TRUST) {
+        all.iter_mut().for_each(|trouble| trouble.is_uncertain |= !KINDS_OF_PROTOCOL_4.contains(&trouble.kind));
     }
-    for report in &facts {
-        let Some((start, end)) = report.value.certificate else { continue };
-        let now = view.cluster_time();
-        if now >= end.saturating_sub(EXPIRING_MS.min(end.saturating_sub(start) / 4)) {
-            let subject = format!("the API of {}", view.name_of(&report.peer));
-            let (verb, at) = (if now < end { "expires" } else { "expired" }, rfc3339(end));
-            let text = format!("the certificate for {subject} {verb} at {at}; replace the file of --api-tls-cert");
-            let mut trouble = Trouble::new(Trouble::CERTIFICATE_EXPIRING, None, subject, text);
-            (trouble.stage, trouble.is_uncertain) = ((now >= end).into(), !live.contains(&report.peer));
-            all.push(trouble);
-        }
-    }
-    // This needs no voter, so it also holds when all of them are down.
-    if !facts.iter().any(|report| report.value.has_quorum && live.contains(&report.peer)) {
-        let text = "the lock group has no quorum, so locks fail and strict singletons stop; see `rialto locks status`";
-        all.push(Trouble::new(QUORUM_LOST, None, "locks", text.into()));
-    }
-    if let Some(backup) = view.cluster_backup().filter(|backup| backup.error.is_some() || backup.overdue) {
-        let fault = backup.error.map_or("is overdue".into(), |error| format!("fails: {error}"));
-        all.push(Trouble::new(Trouble::BACKUP_FAILED, None, "cluster", format!("the backup of the cluster {fault}")));
-    }
-    for (namespace, name, fault) in sources::failures(view) {
-        let text = format!("source {name}: {fault}; see `{} source inspect {name}`", cli_for(&namespace));
-        let stage = sources::failed_commit(view, &namespace, &name).map_or(0, |commit| digest(&[&commit]));
-        let mut trouble = Trouble::new(SOURCE_FAILED, Some(&namespace), name, text);
-        trouble.stage = stage;
-        all.push(trouble);
-    }
-    all.extend(upgrade::failure(view).map(|text| Trouble::new(UPGRADE_STOPPED, None, "upgrade", text)));
     all
 }
 
@@ -126,7 +105,7 @@ pub(super) fn survey(view: &View<'_>) -> Vec<Trouble> {
 /// the machines that it uses.
 pub(super) fn of_scope(view: &View<'_>, survey: &[Trouble], scope: &str) -> Troubles {
     let select = |trouble: &Trouble| match trouble.machine {
-        _ if scope == CLUSTER || trouble.kind == QUORUM_LOST => Some(trouble.clone()),
+        _ if scope == CLUSTER || trouble.kind == Trouble::QUORUM_LOST => Some(trouble.clone()),
         Some(machine) => {
             let mut trouble = trouble.clone();
             // A machine does not recover because the namespace's tasks have left it.
@@ -148,7 +127,9 @@ fn forecast_trouble(view: &View<'_>, scope: &str) -> Option<Trouble> {
     let risks = forecast::risks(view, scope);
     let text = risks.as_deref().unwrap_or_default().join("; ");
     let namespace = Some(scope).filter(|scope| *scope != CLUSTER);
-    let mut trouble = Trouble::new(FORECAST, namespace, "forecast", format!("forecast: {text}"));
-    (trouble.stage, trouble.is_uncertain) = (digest(&[&text]), risks.is_none());
-    risks.is_none_or(|risks| !risks.is_empty()).then_some(trouble)
+    let mut trouble = Trouble::new(Trouble::FORECAST, namespace, "forecast", format!("forecast: {text}"));
+    let has_risks = risks.is_some_and(|risks| !risks.is_empty());
+    trouble.stage = digest(&[&text]);
+    trouble.is_uncertain = !has_risks || view.last_loss_ms().is_some_and(|ms| ms < AFTERMATH_MS);
+    (has_risks || !forecast::is_all_clear(view, scope)).then_some(trouble)
 }

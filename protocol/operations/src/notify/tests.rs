@@ -8,7 +8,7 @@ use super::NotifyState::{Changed, Firing, Resolved};
 use super::journal::Journal;
 use super::message::shortened;
 use super::sender::{INCIDENTS_MAX, Moment, Sender};
-use super::survey::{OVERFLOW, QUORUM_LOST, Troubles, key_of};
+use super::survey::{OVERFLOW, Troubles, key_of};
 use super::{DiskLevel, NotifyEvent, NotifyState};
 
 struct Bench {
@@ -92,10 +92,10 @@ fn a_storm_is_one_message_and_leaves_room_for_the_cluster() {
     assert!(messages[0].iter().any(|event| event.kind == OVERFLOW && event.text.contains("170 task_failing")));
 
     storm.extend((0..50).map(|n| down(&format!("{n}{:400}", ""))));
-    storm.push(Trouble::new(QUORUM_LOST, None, "locks", String::new()));
+    storm.push(Trouble::new(Trouble::QUORUM_LOST, None, "locks", String::new()));
     let events = bench.run(40, &storm).concat();
     let count = |kind| events.iter().filter(|event| event.kind == kind).count();
-    assert_eq!((count(Trouble::MACHINE_DOWN), count(QUORUM_LOST)), (INCIDENTS_MAX, 1));
+    assert_eq!((count(Trouble::MACHINE_DOWN), count(Trouble::QUORUM_LOST)), (INCIDENTS_MAX, 1));
     assert!(encode(&bench.journal).len() <= VALUE_BYTES_MAX);
     assert_eq!(bench.states(40, &[]), [Resolved; 2 * INCIDENTS_MAX + 2]);
 }
@@ -199,4 +199,40 @@ fn a_message_that_misses_a_recipient_shows_the_problem_and_is_not_repeated() {
     assert!(bench.run(600, &[down("m1")]).is_empty());
     assert_eq!((bench.journal.last.error.as_deref(), bench.journal.last.failures), (Some("no such user"), 0));
     assert_eq!(bench.states(60, &[]), [Resolved]);
+}
+
+fn short(name: &str) -> Trouble {
+    Trouble::new(Trouble::SERVICE_DOWN, Some("team"), name, format!("{name} has 0 of 1 task ready"))
+}
+
+#[test]
+fn a_cause_and_its_lasting_consequences_are_one_message() {
+    let [db, web] = ["shop.db", "shop.web"].map(|name| {
+        let mut trouble = short(name);
+        trouble.cause = Some((Trouble::MACHINE_DOWN, "m1".into()));
+        trouble
+    });
+    let mut bench = Bench::new();
+    assert!(bench.run(16, &[down("m1"), db.clone(), web]).is_empty());
+    let messages = bench.run(600, &[down("m1"), db]);
+    let [events] = &messages[..] else { panic!("{messages:?}") };
+    let about = |subject: &str| events.iter().find(|event| event.subject == subject).unwrap();
+    assert_eq!((events.len(), about("shop.db").cause.as_ref()), (2, Some(&about("m1").incident)));
+
+    // The machine's return says nothing about the service.
+    let ended = bench.run(600, &[short("shop.db")]).concat();
+    assert_eq!(Vec::from_iter(ended.iter().map(|event| (&*event.subject, event.state))), [("m1", Resolved)]);
+}
+
+#[test]
+fn brief_outages_that_keep_returning_are_one_incident_unless_commands_cause_them() {
+    for is_planned in [false, true] {
+        let mut bench = Bench::new();
+        let mut trouble = short("shop.web");
+        trouble.is_planned = is_planned;
+        let round = |_| [bench.states(4, std::slice::from_ref(&trouble)), bench.states(40, &[])].concat();
+        let mut states: Vec<_> = (0..20).flat_map(round).collect();
+        states.extend(bench.states(300, &[]));
+        assert_eq!(states, if is_planned { vec![] } else { vec![Firing, Resolved] });
+    }
 }

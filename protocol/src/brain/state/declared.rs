@@ -34,7 +34,10 @@ impl State {
             for mount in &mounts.volumes {
                 let is_it = |named: &&Named| self.is_named((app, name, service), named, stored);
                 let Some(named) = mount.name.as_ref().filter(is_it) else { continue };
-                let (stated, size) = (service.options().volume(&mount.path), mounts.sizes.get(&mount.path));
+                let size = mounts.sizes.get(&mount.path);
+                let mut stated = service.options().volume(&mount.path);
+                // To accept a finding says nothing about the volume's storage.
+                stated.accept.clear();
                 if named.is_external() && stated == VolumeOptions::default() && size.is_none() {
                     continue;
                 }

@@ -88,7 +88,7 @@ impl View<'_> {
                 .map(|service| self.explain_service(app, document, service, subject.slot.as_deref()))
                 .filter(|one| one.wanted > 0 || !app.is_framework() || subject.service.is_some())
                 .collect(),
-            remarks: self.remarks(),
+            remarks: self.remarks_for(&app.name),
         })
     }
 

@@ -1,6 +1,7 @@
 //! Queries about volumes and secrets: their locations, their users, and the tasks that wait for them.
 
 use super::format::time;
+use crate::api::findings::Finding;
 use crate::api::{LoginRow, SecretRow, VOLUME_MISSING, VolumeRow};
 use crate::base::ids::{AppId, KeyId, PeerId, VolumeId};
 use crate::base::order::OrderBy;
@@ -13,6 +14,7 @@ use crate::model::container::unallowed;
 use crate::model::namespace::{cli_for, qualify, unqualify};
 use crate::model::secret::{KeyMaintenance, Sealed, Secret, registry_of};
 use crate::model::{AppSpec, Executor, Machine, ServiceSpec, Volume};
+use crate::view::findings::of_service;
 use crate::view::{Reach, View};
 
 /// A volume and the machine that holds it.
@@ -168,9 +170,8 @@ impl View<'_> {
         said.chain(own).collect()
     }
 
-    /// Messages about services that wait for volumes, and about other volumes whose data is missing.
-    pub(crate) fn volume_remarks(&self, reach: Reach) -> Vec<String> {
-        const SENTENCES_MAX: usize = 20;
+    /// The services that wait for volumes, and the volumes whose data is missing.
+    pub(crate) fn volume_findings(&self, reach: Reach) -> Vec<Finding> {
         let said = self.services_within(reach).filter_map(|(document, name)| {
             let (app, spec) = (&document.app, &document.spec.services[name]);
             let of_replica = || {
@@ -179,15 +180,24 @@ impl View<'_> {
                 slots.iter().find_map(|slot| self.waits_for_own_volume(app, name, spec, slot))
             };
             let volume = self.waits_for_volume(app, spec).or_else(of_replica)?;
-            let waits = self.waiting(document, name).next().is_some();
-            let service = || self.titled(&document.app.namespace, format!("{}.{name}", document.app.name));
-            waits.then(|| format!("{} is pending: {volume}", service()))
+            self.waiting(document, name).next()?;
+            let mut finding =
+                of_service(Finding::TASK_BLOCKED, app, name, |service| format!("{service} is pending: {volume}"));
+            finding.cause = Some((Finding::SERVICE_DOWN, finding.subject.clone()));
+            Some(finding)
         });
-        let mut said: Vec<String> = said.take(SENTENCES_MAX).collect();
-        let is_new = |reason: &String| !said.iter().any(|sentence| sentence.ends_with(reason.as_str()));
-        let missing: Vec<String> = self.missing_volumes(reach).filter(is_new).take(SENTENCES_MAX).collect();
-        said.extend(missing);
-        said
+        let mut all: Vec<Finding> = said.collect();
+        for missing in self.missing_volumes(reach) {
+            // One sentence is enough, and only that of the volume is an incident.
+            let waiting =
+                all.iter().position(|one| one.kind == Finding::TASK_BLOCKED && one.text.ends_with(&missing.text));
+            let mut finding = missing;
+            if let Some(at) = waiting {
+                finding.text = all.remove(at).text;
+            }
+            all.push(finding);
+        }
+        all
     }
 
     /// Finds a volume by name or id. Without `machine`, a name selects the active volume. With `machine`, it selects
@@ -256,7 +266,7 @@ impl View<'_> {
                 machine: self.brain.state().machine_name(owner),
                 state: state.into(),
                 made_at: rfc3339(volume.made_at),
-                services: if counts { self.brain.state().services_with(&volume.name) } else { Vec::new() },
+                services: if counts { self.users_of_volume(&volume.name) } else { Vec::new() },
                 bytes: None,
                 files: None,
                 path: None,

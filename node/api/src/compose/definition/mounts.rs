@@ -80,6 +80,7 @@ pub fn write(file: &mut File, keys: &mut Value, service: &ServiceSpec) {
 fn protection(file: &mut File, entry: &mut Value, options: VolumeOptions) {
     put(entry, "x-rialto.copies", (options.copies > 0).then_some(options.copies));
     put(entry, "x-rialto.min_copies", (options.min_copies > 0).then_some(options.min_copies));
+    put(entry, "x-rialto.accept", (!options.accept.is_empty()).then_some(&options.accept));
     put(entry, "x-rialto.sync", options.sync_always.then_some("always"));
     let timing = |schedule: &str, keep: Retention| {
         let mut keys = json!({});

@@ -61,6 +61,7 @@ const KEYS: &[(&str, &str)] = &[
     ("x-rialto.tier", "container.network.task.tier"),
     ("x-rialto.gang", "gang"),
     ("x-rialto.restart_together", "container.network.task.restart_together"),
+    ("x-rialto.accept", "metadata.options.accept"),
     ("x-rialto.keeps_machine", "metadata.options.keeps_machine"),
     ("x-rialto.ordered", "ordered"),
     ("x-rialto.singleton", "singleton"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::shortened;
+use crate::api::findings::Finding;
 use crate::model::container::path_fault;
 use crate::model::{AppSpec, Mode, ServiceSpec};
 
@@ -25,7 +26,7 @@ pub fn image_volume_note(name: &str, service: &ServiceSpec, declared: &[String])
 
 fn note<'a>(name: &str, service: &ServiceSpec, origin: &str, paths: impl Iterator<Item = &'a str>) -> Option<String> {
     let paths = Vec::from_iter(paths.collect::<BTreeSet<_>>()).join(", ");
-    if paths.is_empty() {
+    if paths.is_empty() || service.accepts(Finding::LOCAL_DATA) {
         return None;
     }
     let lifetime = match service.mode {

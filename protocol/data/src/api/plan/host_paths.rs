@@ -1,12 +1,15 @@
 //! The note on the host paths in which a service keeps data.
 
-use super::survival::only_machine;
+use crate::api::findings::{Finding, only_machine};
 use crate::api::listed;
 use crate::model::{AppSpec, Mode, ServiceSpec};
 
 /// The notes on the services that can move away from a writable host path.
 pub(super) fn notes(spec: &AppSpec) -> impl Iterator<Item = String> {
-    spec.services.iter().filter_map(|(name, service)| note(name, service))
+    spec.services
+        .iter()
+        .filter(|(_, service)| !service.accepts(Finding::LOCAL_DATA))
+        .filter_map(|(name, service)| note(name, service))
 }
 
 fn note(name: &str, service: &ServiceSpec) -> Option<String> {

@@ -7,7 +7,7 @@ use crate::model::filesystem::Filesystem;
 use crate::model::protection::{BackupPolicy, Retention, SnapshotPolicy};
 use crate::model::shipped::{ShippedMount, WritableCopy, slug};
 use crate::model::volume::{Bind, Content, FileMount, Named, VolumeMount};
-use crate::model::{Container, Mounts, ServiceSpec, VolumeOptions, template};
+use crate::model::{Container, Mounts, ServiceSpec, VolumeOptions};
 
 /// The permission bits of a config or a secret that sets none.
 const FILE_MODE: u32 = 0o444;
@@ -15,7 +15,7 @@ const FILE_MODE: u32 = 0o444;
 pub(super) fn list(all: &mut Settings, service: &ServiceSpec) {
     let mounts = &service.container.mounts;
     volumes(all, mounts);
-    service.options().volumes().for_each(|(path, options)| volume_options(all, path, options));
+    service.options().volumes().for_each(|(path, options)| volume_options(all, declared_as(mounts, path), options));
     for Bind { host, path, read_only, create } in &mounts.binds {
         let create = (!create).then(|| "create_host_path: false".into());
         let fallback = mounts.docker_api.contains(path).then(|| "or the read-only Docker API".into());
@@ -88,9 +88,8 @@ fn volumes(all: &mut Settings, mounts: &Mounts) {
                 with_details(short(&(directory + &part), path, *read_only), [Some(format!("volume {}", name.name()))])
             }
             (Some(name), None) => {
-                let each = name.name().strip_suffix(template::SLOT).and_then(|rest| rest.strip_suffix('-'));
-                let details = [sharing(name), each.map(|_| "per_replica: true".into()), no_copy];
-                with_details(short(each.unwrap_or(name.name()), path, *read_only), details)
+                let each = (name.declared_name() != name.name()).then(|| "per_replica: true".into());
+                with_details(short(name.declared_name(), path, *read_only), [sharing(name), each, no_copy])
             }
             (None, _) => with_details(path, [read_only.then(|| "read_only: true".into()), no_copy]),
         };
@@ -100,13 +99,24 @@ fn volumes(all: &mut Settings, mounts: &Mounts) {
         all.set(format!("volumes.{path}.volume.subpath"), part);
     }
     for (path, bytes) in &mounts.sizes {
-        all.set(format!("volumes.{path}.x-rialto.size"), size(*bytes));
+        all.set(format!("volumes.{}.x-rialto.size", declared_as(mounts, path)), size(*bytes));
     }
 }
 
-fn volume_options(all: &mut Settings, path: &str, options: &VolumeOptions) {
-    let VolumeOptions { copies, min_copies, sync_always, snapshots, backup } = options;
-    let key = |name: &str| format!("volumes.{path}.x-rialto.{name}");
+/// The key under which an app file declares the volume at a path.
+fn declared_as<'a>(mounts: &'a Mounts, path: &'a str) -> &'a str {
+    let named = mounts.volumes.iter().find(|volume| volume.path == path).and_then(|volume| volume.name.as_ref());
+    named.map_or(path, Named::declared_name)
+}
+
+pub(super) fn accepted(kinds: &BTreeSet<String>) -> Option<String> {
+    (!kinds.is_empty()).then(|| format!("[{}]", Vec::from_iter(kinds.iter().cloned()).join(", ")))
+}
+
+fn volume_options(all: &mut Settings, volume: &str, options: &VolumeOptions) {
+    let VolumeOptions { copies, min_copies, sync_always, snapshots, backup, accept } = options;
+    let key = |name: &str| format!("volumes.{volume}.x-rialto.{name}");
+    all.optional(key("accept"), accepted(accept));
     all.unless_default(key("copies"), copies);
     all.unless_default(key("min_copies"), min_copies);
     all.optional(key("sync"), sync_always.then_some("always"));

@@ -138,6 +138,7 @@ fn placement(all: &mut Settings, service: &ServiceSpec) {
     all.unless_default("x-rialto.gang", &service.gang);
     all.unless_default("x-rialto.restart_together", &service.container.options().restart_together);
     all.unless_default("x-rialto.keeps_machine", &service.options().keeps_machine);
+    all.optional("x-rialto.accept", super::mounts::accepted(&service.options().accept));
     all.unless_default("x-rialto.ordered", &service.ordered);
     all.unless_default("x-rialto.routing", &service.options().routing);
     all.unless_default("x-rialto.on_heal", &service.on_heal);

@@ -1,0 +1,235 @@
+//! `rialto check --offline` and its patch, on small files and on real projects.
+
+mod program;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use rialto_operations::findings::{FindingRow, findings};
+use rialto_operations::forecast::{Answer, Facts, Job, NAME};
+use rialto_protocol::api::findings::{KINDS, Severity};
+use rialto_protocol::event::{ClientRequest, Description};
+use rialto_protocol::model::resources::DISK_BYTES;
+use rialto_protocol::model::setting::{CLUSTER, SettingChange};
+use rialto_protocol::model::volume::Named;
+use rialto_protocol::model::{AppSpec, Condition, Resources};
+use rialto_sim::World;
+use rialto_sim::foresee::check_losses;
+use rialto_sim::test_cluster::TestCluster;
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// Compose files, and a directory for their patch.
+struct Project {
+    files: String,
+    scratch: TempDir,
+}
+
+impl Project {
+    fn of(text: &str) -> Self {
+        let scratch = tempfile::tempdir().unwrap();
+        fs::write(scratch.path().join("compose.yaml"), format!("name: shop\n{text}")).unwrap();
+        Self { files: "-f compose.yaml".into(), scratch }
+    }
+
+    fn run(&self, line: &str) -> (i32, String, String) {
+        let mut command = program::rialto(Path::new("/nonexistent"), &format!("{line} {}", self.files));
+        let output = command.current_dir(&self.scratch).env("HOME", self.scratch.path()).output().unwrap();
+        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        (output.status.code().unwrap(), stdout, stderr)
+    }
+
+    /// The exit code, and each finding as `KIND SUBJECT`.
+    fn check(&self) -> (i32, Vec<String>) {
+        let (code, stdout, stderr) = self.run("check --offline -o json");
+        let rows: Vec<FindingRow> = serde_json::from_str(&stdout).expect(&stderr);
+        assert!(rows.iter().all(|row| !row.text.is_empty() && !row.cure.is_empty()), "{rows:?}");
+        (code, rows.iter().map(|row| format!("{} {}", row.kind, row.subject)).collect())
+    }
+
+    /// Writes the patch over an earlier one. Returns the app that the files then plan.
+    fn patch(&mut self, flags: &str) -> AppSpec {
+        let (code, patch, stderr) = self.run(&format!("check --offline --patch {flags}"));
+        assert_eq!(code, 0, "{stderr}");
+        fs::write(self.scratch.path().join("patch.yaml"), &patch).unwrap();
+        self.files = format!("{} -f patch.yaml", self.files.trim_end_matches(" -f patch.yaml"));
+        let (code, plan, stderr) = self.run("plan --offline -o json");
+        assert_eq!(code, 0, "{stderr}\n{patch}");
+        serde_json::from_value(serde_json::from_str::<Value>(&plan).unwrap()["app"].take()).unwrap()
+    }
+}
+
+const READY: &str = "image: host, command: x, mem_limit: 1g, healthcheck: {test: 'true'}";
+
+#[test]
+fn the_patch_cures_each_form_of_volume_and_survives_being_written_again() {
+    let mut project = Project::of(&format!(
+        "services:
+  web: {{{READY}, ports: ['80:8080'], volumes: ['./up/loads:/a', 'no:/b', 'films:/c', 'old:/d']}}
+  db: {{{READY}, volumes: ['each:/a'], deploy: {{replicas: 3}}}}
+volumes:
+  'no': {{x-rialto: {{copies: 1, size: 100m}}}}
+  films: {{name: all-films, x-rialto: {{snapshots: {{}}}}}}
+  old: {{external: true}}
+  each: {{x-rialto: {{per_replica: true}}}}"
+    ));
+    let (code, found) = project.check();
+    assert_eq!((code, found.iter().filter(|one| one.starts_with("single_copy")).count()), (1, 5), "{found:?}");
+    let first = project.patch("--backup-to s3:https://s3.test/a --host shop.test");
+    assert_eq!(project.check(), (0, vec![]));
+    let web = &first.services["web"];
+    assert_eq!(
+        (web.replicas, web.options().routes[0].port, web.container.mounts.sizes["/b"]),
+        (1, Some(8080), 100 << 20)
+    );
+    let films = web.options().volume("/c");
+    assert_eq!((films.snapshots.is_some(), &*films.backup.unwrap().to), (true, "s3:https://s3.test/a"));
+    assert_eq!(project.patch(""), first);
+}
+
+#[test]
+fn an_accepted_finding_is_neither_reported_nor_patched() {
+    let file = |service: &str, volume: &str| {
+        Project::of(&format!(
+            "services: {{cache: {{image: redis, volumes: ['data:/data', '/srv:/srv'], x-rialto: {{accept: [{service}]}}}}}}
+volumes: {{data: {{x-rialto: {{accept: [{volume}]}}}}}}"
+        ))
+    };
+    assert_eq!(file("", "").check().1.len(), 5);
+    let mut project = file("local_data, no_reservation", "single_copy, backup_missing");
+    assert_eq!(project.check(), (0, vec!["no_health_check shop.cache".into()]));
+    let options = project.patch("--backup-to /nas").services["cache"].options().volume("/data");
+    assert_eq!((options.copies, options.backup), (0, None));
+    let (code, _, error) = file("service_down", "").run("check");
+    assert!(code == 4 && error.contains("a service cannot accept 'service_down'"), "{error}");
+}
+
+#[test]
+fn a_route_is_not_guessed_among_several_servers() {
+    let mut project = Project::of("services: {a: {image: a, ports: ['81:80']}, b: {image: b, ports: ['82:80']}}");
+    assert!(project.run("check --patch --host shop.test").2.contains("--host SERVICE:PORT=shop.test"));
+    assert_eq!(project.patch("--host shop.test").routes().count(), 0);
+    assert_eq!(project.patch("--host b:90=shop.test").services["b"].options().routes[0].port, Some(90));
+}
+
+#[test]
+fn a_route_replaces_only_port_80() {
+    let ports = "'2222:22', '127.0.0.1:53:53/udp', '7000-7999:8000-8999', {target: 9, published: 9, mode: host}";
+    let file = |ports: &str| Project::of(&format!("services: {{my.web: {{image: a, ports: [{ports}]}}}}"));
+    let mut project = file(&format!("'80:80', {ports}"));
+    let first = project.patch("--host a.test --host a.test");
+    assert_eq!(first.services["my-web"].ports, file(ports).patch("").services["my-web"].ports);
+    assert_eq!((first.routes().count(), &project.patch("")), (1, &first));
+}
+
+#[test]
+fn the_patch_neither_copies_nor_bypasses_a_users_route() {
+    for (keys, flags) in [("", ""), (", allow: [10.0.0.0/8]", "--host b.test")] {
+        let file = format!("services: {{web: {{image: a, x-rialto: {{routes: [{{host: a.test, port: 80{keys}}}]}}}}}}");
+        let (_, patch, _) = Project::of(&file).run(&format!("check --patch {flags}"));
+        assert!(patch.ends_with("\nservices: {}\n"), "{patch}");
+    }
+}
+
+#[test]
+fn the_manual_describes_each_kind() {
+    let page = include_str!("../../docs/reference/findings.md");
+    for kind in KINDS {
+        let after = match kind.incident_after {
+            None => "never".into(),
+            Some(seconds @ 3_600..) => format!("{} h", seconds / 3_600),
+            Some(seconds) => format!("{seconds} s"),
+        };
+        let row = format!("| `{}` | {} | {after} |", kind.name, kind.severity.word());
+        assert!(page.contains(&row), "{row}");
+    }
+}
+
+#[test]
+fn real_projects_with_their_patches_survive_each_machine_or_have_a_finding() {
+    let mut places = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("shared/compose-real"));
+    let named = std::env::var_os("RIALTO_COMPOSE_PROJECTS").map(PathBuf::from);
+    let Some(all) = named.or_else(|| places.find(|dir| dir.is_dir())) else {
+        return rialto_test_support::skip_without_external_data("shared/compose-real is missing");
+    };
+    let all: BTreeSet<PathBuf> = fs::read_dir(all).unwrap().map(|entry| entry.unwrap().path()).collect();
+    for (number, dir) in all.iter().filter(|dir| dir.is_dir()).enumerate() {
+        let files = ["compose.yaml", "compose.override.yaml"].map(|name| dir.join(name));
+        let files: String =
+            files.iter().filter(|one| one.exists()).map(|one| format!(" -f {}", one.display())).collect();
+        let mut project = Project { files, scratch: tempfile::tempdir().unwrap() };
+        let spec = project.patch("");
+        project.patch("--backup-to /nas --host shop.test");
+        let (_, found) = project.check();
+        assert!(
+            !found.iter().any(|one| one.starts_with("single_copy") || one.starts_with("backup")),
+            "{dir:?}: {found:?}"
+        );
+        if number.is_multiple_of(rialto_test_support::quick_or_full(9, 1)) {
+            for victim in 0..3 {
+                println!("{dir:?} without m{victim}");
+                lose_machine(&spec, victim);
+            }
+        }
+    }
+}
+
+/// Runs an app on three simulated machines that allow it everything, without its secrets and shipped files.
+fn simulated(spec: &AppSpec) -> TestCluster {
+    let mut world = World::new(1, 3);
+    for machine in &mut world.machines {
+        machine.capacity = Resources::of(32_000, 128 << 30);
+        machine.capacity.set(DISK_BYTES, 1 << 40);
+        let allows = spec.services.values().flat_map(|service| service.container.asks()).collect();
+        machine.own = Some(Description { allows, ..machine.description() });
+    }
+    world.gather();
+    let mut cluster = TestCluster::of(world);
+    let mut services = Vec::new();
+    for (name, service) in &spec.services {
+        let mut service = service.clone();
+        let mut conditions = spec.services.values().filter_map(|other| other.depends_on.get(name));
+        let is_job = conditions.any(|condition| *condition == Condition::ServiceCompletedSuccessfully);
+        service.command = vec![if is_job { "true" } else { "serve" }.into()];
+        let mounts = &mut service.container.mounts;
+        mounts.files.clear();
+        mounts.shipped.clear();
+        for volume in &mut mounts.volumes {
+            if let Some(Named::Shared { external, .. }) = &mut volume.name {
+                *external = false;
+            }
+        }
+        services.push((name.as_str(), service));
+    }
+    cluster.deploy("shop", services);
+    cluster.run(120_000);
+    assert!(cluster.running("shop") > 0, "{:?} {:?}", cluster.world.answers, cluster.view(0).status().warnings);
+    cluster
+}
+
+fn lose_machine(spec: &AppSpec, victim: usize) {
+    let mut cluster = simulated(spec);
+    let view = cluster.view(0);
+    let mut facts = Facts::default();
+    facts.voters = cluster.world.machines.iter().map(|machine| machine.id).collect();
+    let found = check_losses(&view.snapshot(), &Job::new(&view, facts), || {}).unwrap();
+    let answer = Answer::new(&view, 0, view.placement_digest(), None, Ok(found));
+    cluster.world.submit(0, 0, ClientRequest::Setting(SettingChange::report(CLUSTER, NAME, Some(&answer))));
+    cluster.run(2_000);
+    let mut said = findings(&cluster.view(0), "default", Some("shop"));
+    said.retain(|one| one.severity == Severity::Serious && !["backup_missing", "local_data"].contains(&one.kind));
+    said.iter().for_each(|finding| println!("  finding: {}", finding.text));
+
+    cluster.world.crash(victim, true);
+    cluster.run(120_000);
+    let view = cluster.view((victim + 1) % 3);
+    for outage in view.outages() {
+        assert!(
+            said.iter().any(|finding| finding.subject == outage.subject),
+            "nothing foretold {}: {:#?}",
+            outage.subject,
+            view.tasks(&Default::default())
+        );
+    }
+}
