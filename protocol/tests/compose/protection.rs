@@ -105,5 +105,5 @@ fn a_plan_uses_the_keys_of_the_file() {
     let worded = WordedPlan::new(plan("shop", Some(&now), &then), Some(&now), &then);
     let lines = worded.settings["db"].iter().map(|one| format!("{}: {}", one.field, one.after.as_deref().unwrap()));
     let expected = ["copies: 3", "snapshots.keep.daily: 2", "snapshots.schedule: \"@daily\""];
-    assert_eq!(lines.collect::<Vec<_>>(), expected.map(|line| format!("volumes./data.x-rialto.{line}")));
+    assert_eq!(lines.collect::<Vec<_>>(), expected.map(|line| format!("volumes.data.x-rialto.{line}")));
 }

@@ -90,7 +90,7 @@ fn the_entries_of_lists_have_the_short_syntax() {
         ("volumes", "/cache", ""),
         ("volumes", "/srv/a:/a", ""),
         ("volumes", "films:/films", " (external)"),
-        ("volumes", "each:/e", " (per_replica: true); volumes./e.x-rialto.size: 2g"),
+        ("volumes", "each:/e", " (per_replica: true); volumes.each.x-rialto.size: 2g"),
         ("volumes", "./conf:/conf:ro", " (content 9f86d0819f86)"),
         ("volumes", "./a.db:/a.db", " (content 9f86d0819f86, kept in a volume)"),
         ("volumes", "./var/db:/db", " (volume dir-var--db)"),
