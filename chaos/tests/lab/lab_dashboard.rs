@@ -20,7 +20,8 @@ fn the_dashboard_passes_its_browser_tests() {
         return;
     }
     let mut lab = Lab::new(4).unwrap();
-    lab.set_flags(&["--api", "0.0.0.0:7401", "--api-tls", "0.0.0.0:7443", "--cpus", "4"]);
+    let backups = format!("bind={}/backups/*", lab.folder().display());
+    lab.set_flags(&["--api", "0.0.0.0:7401", "--api-tls", "0.0.0.0:7443", "--cpus", "4", "--allow", &backups]);
     lab.found_with(LAPTOP).unwrap();
 
     let faults = lab.folder().join("faults.sock");

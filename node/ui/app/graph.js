@@ -67,8 +67,8 @@ const centre = (/** @type {Place} */ place) => 2 + place.row * (BOX.height + GAP
 
 /** @param {{route: Place[], condition: Api.Condition}} edge */
 function arrow({ route, condition }) {
-  const [first, last, before] = [route[0], route.at(-1), route.at(-2)];
-  if (!first || !last || !before) return null;
+  const [first, last] = [route[0], route.at(-1)];
+  if (!first || !last) return null;
   let line = `M${left(first) + BOX.width} ${centre(first)}`;
   route.slice(1).forEach((to, index) => {
     const bend = left(to) - GAP.x / 2;
@@ -81,9 +81,22 @@ function arrow({ route, condition }) {
     "g",
     { class: isBlocking ? "edge blocking" : "edge" },
     svg("path", { d: line }),
-    condition !== "service_started" &&
-      svg("text", { x: left(last) - GAP.x / 2, y: (centre(before) + centre(last)) / 2 + 4 }, CONDITIONS[condition]),
+    svg("title", null, `${last.service?.name} needs ${first.service?.name} ${CONDITIONS[condition]}`),
   );
+}
+
+/**
+ * Labels each service with the conditions for which others wait. Labels on the edges would meet where those cross.
+ * @param {Array<{route: Place[], condition: Api.Condition}>} edges
+ */
+function labels(edges) {
+  const stated = edges.filter(({ condition }) => condition !== "service_started");
+  return [...Map.groupBy(stated, ({ route }) => route[0])].map(([place, own]) => {
+    const words = [...new Set(own.map(({ condition }) => CONDITIONS[condition]))];
+    const text = (/** @type {string} */ word, /** @type {number} */ line) =>
+      place && svg("text", { x: left(place) + BOX.width + 36, y: centre(place) - 7 + 22 * line }, word);
+    return svg("g", { class: "edge" }, words.map(text));
+  });
 }
 
 /** Returns nothing if no service depends on another. @param {string} app @param {Service[]} services */
@@ -114,5 +127,9 @@ export function dependencyGraph(app, services) {
     );
   };
   const size = { width: 4 + columns * (BOX.width + GAP.x) - GAP.x, height: 4 + rows * (BOX.height + GAP.y) - GAP.y };
-  return h("div", { class: "scroll graph" }, svg("svg", { ...size, role: "group" }, edges.map(arrow), places.map(box)));
+  return h(
+    "div",
+    { class: "scroll graph" },
+    svg("svg", { ...size, role: "group" }, edges.map(arrow), labels(edges), places.map(box)),
+  );
 }

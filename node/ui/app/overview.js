@@ -1,4 +1,4 @@
-// The services of an app, their routes, their dependencies and their schedules.
+// The services of an app, their findings, their volumes, their routes, their dependencies and their schedules.
 
 import { path } from "../core/api.js";
 import { h } from "../core/dom.js";
@@ -10,7 +10,9 @@ import { explanationCard } from "../workloads/explain.js";
 import { routeColumns, routeKey } from "../workloads/routes.js";
 import { cells, current, detail, portChips, readiness, taskBadge } from "../workloads/tasks.js";
 import { serviceActions } from "./actions.js";
+import { findingsCard } from "./findings.js";
 import { dependencyGraph } from "./graph.js";
+import { volumesCard } from "./volumes.js";
 
 /** @typedef {import("../views/app.js").AppData} AppData */
 /** @typedef {AppData["summary"]["services"][number]} Service */
@@ -88,7 +90,8 @@ export function overview(app) {
     ],
   });
   const routeTable = table({ key: routeKey, empty: null, columns: routeColumns });
-  return ({ summary, tasks, explanation, nextRuns, routes }) => {
+  const showVolumes = volumesCard(app);
+  return ({ app: { spec }, summary, tasks, explanation, nextRuns, routes, findings, volumes }) => {
     const started = (/** @type {Api.TaskRow} */ row) => (row.accepted_at ? Date.parse(row.accepted_at) : Date.now());
     const scheduled = summary.services.flatMap(({ name, spec: { schedule, replicas } }) => {
       if (!schedule) return [];
@@ -98,6 +101,8 @@ export function overview(app) {
     const graph = dependencyGraph(app, summary.services);
     return [
       card("Services", services(summary.services)),
+      !spec.single_run && findingsCard(findings),
+      showVolumes(volumes),
       routes.length > 0 && card("Routes", routeTable(routes)),
       explanationCard(explanation),
       graph && card("Dependencies", graph),

@@ -2,18 +2,20 @@
 
 import { api } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { bytes, count, duration } from "../core/format.js";
+import { bytes, count, duration, listed } from "../core/format.js";
 import { live } from "../core/live.js";
 import { badge, card, facts } from "../core/widgets.js";
 
 /**
  * The state of the backup that needs the most attention.
  * @param {Api.Status} status
+ * @param {Api.FindingRow[]} findings
  */
-function state({ backup, volume_backups: volumes = [] }) {
-  if (backup?.error || volumes.some(({ failed }) => failed)) return badge("failed", "bad");
-  if (backup?.overdue || volumes.some(({ overdue }) => overdue)) return badge("overdue", "warn");
-  if (volumes.some(({ succeeded_at: at }) => !at)) return badge("incomplete", "warn");
+function state({ backup }, findings) {
+  const has = (/** @type {string} */ kind) => findings.some((finding) => finding.kind === kind);
+  if (has("backup_failed")) return badge("failed or overdue", "bad");
+  if (has("backup_missing")) return badge("incomplete", "warn");
+  if (has("backup_unproven")) return badge("unproven", "warn");
   if (backup?.running_on) return badge(`running on ${backup.running_on}`, "info");
   return !backup?.policy || backup.last ? badge("up to date", "ok") : badge("scheduled");
 }
@@ -30,9 +32,10 @@ function volumeSummary(volumes) {
 /** @param {AbortSignal} signal */
 export function backupCard(signal) {
   const root = h("div", { class: "backup" });
-  /** @returns {Promise<Api.Status>} */
-  const load = () => api.get("/v1/status", { signal });
-  const render = (/** @type {Api.Status} */ status) => {
+  /** @returns {Promise<[Api.Status, Api.FindingList]>} */
+  const load = () => Promise.all([api.get("/v1/status", { signal }), api.get("/v1/findings", { signal })]);
+  const render = (/** @type {[Api.Status, Api.FindingList]} */ [status, { findings }]) => {
+    const missing = findings.filter(({ kind }) => kind === "backup_missing").map(({ subject }) => subject);
     const { policy, last } = status.backup ?? {};
     const volumes = status.volume_backups ?? [];
     if (!policy && !volumes.length) return null;
@@ -40,7 +43,8 @@ export function backupCard(signal) {
     return card(
       { title: "Backup" },
       facts([
-        ["State", state(status)],
+        ["State", state(status, findings)],
+        ["Without a backup", listed(missing, 5)],
         ["Volumes", volumeSummary(volumes)],
         ["Cluster", policy ? (age ?? "None yet") : "Not scheduled"],
         ["Target", policy?.to],

@@ -14,6 +14,8 @@ import { action, card, time } from "../core/widgets.js";
  * @property {string} summary
  * @property {string | null} checked_at
  * @property {{text: string}[]} risks
+ * @property {boolean | null} survives
+ * @property {string[]} [assumptions]
  */
 
 const RISKS_MAX = 10;
@@ -26,8 +28,10 @@ export function forecastCard(signal) {
   const root = h("div", { class: "standing-forecast" });
   /** @returns {Promise<Forecast>} */
   const load = () => api.get("/v1/forecast", { signal });
-  const render = (/** @type {Forecast} */ { mode, state, summary, checked_at: checkedAt, risks }) => {
-    const tone = state !== "current" ? "info" : risks.length ? "warn" : "ok";
+  const render = (
+    /** @type {Forecast} */ { mode, state, summary, checked_at: checkedAt, risks, survives, assumptions = [] },
+  ) => {
+    const tone = survives === false ? "bad" : risks.length || state === "failed" ? "warn" : survives ? "ok" : "info";
     const items = risks.slice(0, RISKS_MAX).map(({ text }) => h("li", null, prose(sentence(text))));
     const rest = risks.length > RISKS_MAX && h("li", null, prose("`rialto forecast` lists the others."));
     const [label, next] = mode === "off" ? ["Switch on", "auto"] : ["Switch off", "off"];
@@ -36,6 +40,7 @@ export function forecastCard(signal) {
     return card(
       { title: "Forecast", actions },
       notice(tone, sentence(summary), checked, risks.length > 0 && h("ul", null, items, rest)),
+      assumptions.map((text) => h("p", { class: "muted" }, `It assumes that ${text}.`)),
     );
   };
   live(root, signal, load, render, { everyMs: 3000 });

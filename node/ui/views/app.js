@@ -9,6 +9,7 @@ import { empty, notice } from "../core/states.js";
 import { badge, card, link, pageHeader, tabs } from "../core/widgets.js";
 import { appActions } from "../app/actions.js";
 import { eventsTab } from "../app/events.js";
+import { findingsBadge } from "../app/findings.js";
 import { historyTab } from "../app/history.js";
 import { overview } from "../app/overview.js";
 import { rolloutCards } from "../app/rollouts.js";
@@ -27,6 +28,8 @@ import { usageCharts } from "../workloads/usage.js";
  * @property {string[]} spare The names of the spare tasks.
  * @property {Record<string, number[]>} nextRuns
  * @property {Api.RouteRow[]} routes
+ * @property {Api.FindingRow[]} findings
+ * @property {Api.VolumeDetails[]} volumes
  */
 
 const TABS = ["Overview", "Tasks", "Logs", "Resources", "Events", "History"];
@@ -43,15 +46,31 @@ async function load(name, isOverview, signal) {
   if (!app) return null;
   const hasSchedules = Object.values(app.spec.services ?? {}).some((service) => service.schedule);
   const hasRoutes = Object.values(app.spec.services ?? {}).some((service) => service.metadata?.options?.routes?.length);
-  const [explanation, schedules, list] = await Promise.all([
+  const hasVolumes = Object.values(app.spec.services ?? {}).some(
+    (service) => service.container?.mounts?.volumes?.length,
+  );
+  const [explanation, schedules, list, checked, stored] = await Promise.all([
     isOverview ? explain(name, tasks, signal) : null,
     hasSchedules ? get("/schedules") : null,
     isOverview && hasRoutes ? api.get("/v1/routes", { query: { here: true }, signal }) : null,
+    app.spec.single_run ? null : api.get("/v1/findings", { query: { app: name }, signal }).catch(missing),
+    isOverview && hasVolumes ? api.get("/v1/volumes", { signal }) : null,
   ]);
   const summary = summarizeApp(app, tasks, schedules?.failed_runs);
   const routes = /** @type {Api.RouteRow[]} */ (list?.routes ?? []).filter((row) => row.app === name);
   const nextRuns = schedules?.next ?? {};
-  return { app, tasks, spare, rollouts: rollouts?.rollouts ?? [], summary, explanation, nextRuns, routes };
+  return {
+    app,
+    tasks,
+    spare,
+    rollouts: rollouts?.rollouts ?? [],
+    summary,
+    explanation,
+    nextRuns,
+    routes,
+    findings: checked?.findings ?? [],
+    volumes: stored?.volumes ?? [],
+  };
 }
 
 /** @type {import("../core/router.js").View} */
@@ -75,6 +94,7 @@ export function app({ root, params, query, signal }) {
     }
     const { app, summary } = data;
     if (tab === "Logs" && !bottom.firstChild) bottom.append(logs(app, query, signal));
+    const warning = findingsBadge(data.findings);
     const subtitle = [
       count(summary.services.length, "service"),
       `${summary.ready} of ${count(summary.wanted, "task")} ready`,
@@ -83,7 +103,7 @@ export function app({ root, params, query, signal }) {
     return [
       pageHeader(name, {
         parent,
-        status: badge(summary.state, summary.tone),
+        status: [badge(summary.state, warning && summary.tone === "ok" ? "muted" : summary.tone), warning],
         subtitle: subtitle.filter(Boolean).join(" · "),
         actions: appActions(app),
       }),

@@ -8,24 +8,14 @@ import { live } from "../core/live.js";
 import { can, session } from "../core/session.js";
 import { empty } from "../core/states.js";
 import { table } from "../core/table.js";
-import { action, badge, card, facts, pageHeader, time } from "../core/widgets.js";
-import { backupState } from "../workloads/backups.js";
-import { copyList, mirrorState, scrubButton } from "../workloads/copies.js";
+import { action, card, facts, pageHeader } from "../core/widgets.js";
+import { backupLink, backupState } from "../workloads/backups.js";
+import { copyList, scrubButton, volumeState } from "../workloads/copies.js";
 import { isActive, loadMoves, moveButton, moveTable } from "../workloads/moves.js";
 import { confirmRemoval } from "../workloads/remove.js";
 import { snapshotState, snapshotsButton } from "../workloads/snapshots.js";
 import { machineLink } from "../workloads/tasks.js";
 import { serviceLinks } from "../workloads/users.js";
-
-/** @type {Record<string, [string, import("../core/states.js").Tone]>} */
-const STATES = {
-  here: ["available", "ok"],
-  down: ["machine down", "bad"],
-  missing: ["data missing", "bad"],
-  awaited: ["awaiting its data", "warn"],
-  "given up": ["released", "muted"],
-  gone: ["machine removed", "muted"],
-};
 
 /** Measuring reads the whole volume, so it happens only on request. @param {Api.VolumeRow} volume */
 async function inspect({ id }) {
@@ -37,6 +27,7 @@ async function inspect({ id }) {
     facts([
       ["Size", size || "unknown; its machine did not measure it in time"],
       ["Machine", row.machine],
+      ["Created", new Date(row.made_at).toLocaleString()],
       ["Directory", row.path && h("code", null, row.path)],
       ["ID", h("code", null, row.id)],
     ]),
@@ -80,6 +71,7 @@ export function volumes({ root, signal }) {
           can("deployer") && row.state === "here" && !moving.has(row.name) && moveButton(row),
           can("deployer") && row.mirror && scrubButton(row),
           snapshotsButton(row),
+          can("deployer") && row.backup && backupLink(row),
           action("Measure", () => inspect(row), { small: true }),
           can("deployer") && action("", () => remove(row), { small: true, icon: "trash", title: `Remove ${row.name}` }),
         ];
@@ -92,7 +84,7 @@ export function volumes({ root, signal }) {
       {
         title: "State",
         sort: (row) => row.mirror?.state ?? row.state,
-        cell: (row) => (row.mirror ? mirrorState(row.mirror) : badge(...(STATES[row.state] ?? [row.state, "muted"]))),
+        cell: volumeState,
       },
       {
         title: "Machine",
@@ -103,7 +95,6 @@ export function volumes({ root, signal }) {
       { title: "Snapshots", class: "wide", cell: snapshotState },
       { title: "Backup", class: "wide", cell: (row) => backupState(row.backup) },
       { title: "Used by", class: "wide", cell: (row) => serviceLinks(row.services) },
-      { title: "Created", class: "wide", sort: (row) => row.made_at, cell: (row) => time(row.made_at) },
       { title: "", class: "actions", cell: actions },
     ],
   });

@@ -9,12 +9,29 @@ import { detail, machineLink } from "./tasks.js";
 /** @type {Record<string, import("../core/states.js").Tone>} */
 const TONES = { healthy: "ok", resyncing: "info", degraded: "warn", blocked: "bad" };
 
+/** @type {Record<string, [string, import("../core/states.js").Tone]>} */
+const STATES = {
+  here: ["available", "ok"],
+  down: ["machine down", "bad"],
+  missing: ["data missing", "bad"],
+  awaited: ["awaiting its data", "warn"],
+  "given up": ["released", "muted"],
+  gone: ["machine removed", "muted"],
+};
+
+/** @param {Api.VolumeDetails} volume */
+export function volumeState({ mirror, state }) {
+  return mirror ? mirrorState(mirror) : badge(...(STATES[state] ?? [state, "muted"]));
+}
+
 /** @param {Api.MirrorStatus} mirror */
-export function mirrorState({ state, used, size, problems, notes }) {
+function mirrorState({ state, used, size, problems, notes }) {
   return [
     badge(state, TONES[state] ?? "muted"),
     detail(`${bytes(used)} of ${bytes(size)}`),
-    [...problems, ...(notes ?? [])].map((text) => detail(sentence(text))),
+    [...problems, ...(notes ?? [])].map((text) =>
+      detail(h("span", { class: "clamped", title: text }, sentence(text.replace(/^volume \S+ /, "it ")))),
+    ),
   ];
 }
 
