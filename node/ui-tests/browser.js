@@ -6,9 +6,10 @@ import { createRequire } from "node:module";
 /** @type {typeof import("playwright-core")} */
 const { chromium } = createRequire(`${process.env.RIALTO_UI_TOOLS}/`)("playwright-core");
 
-export function launch() {
+/** @param {string[]} flags */
+export function launch(flags = []) {
   const executablePath = execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
-  return chromium.launch({ executablePath, args: ["--no-proxy-server", "--disable-gpu"] });
+  return chromium.launch({ executablePath, args: ["--no-proxy-server", "--disable-gpu", ...flags] });
 }
 
 /**

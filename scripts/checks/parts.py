@@ -98,6 +98,7 @@ VERIFY = [
     ignored("lab-mirrors", f"{labs('mirrors')} - {KILLS} - {PRESSURE}"),
     ignored("lab-forecast", labs("forecast")),
     ignored("examples-web", f"{labs('examples programs')} | {examples('guestbook monitoring patroni traefik')}"),
+    ignored("examples-wordpress", examples("wordpress")),
     ignored("examples-stores", examples("cassandra kafka kubernetes zookeeper")),
     ignored("examples-spark", examples("shared_cluster spark spark_plugin")),
     ignored("examples-batch", examples("hadoop python storm torchrun")),

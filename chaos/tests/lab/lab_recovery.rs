@@ -13,7 +13,7 @@ use crate::lab_examples_guestbook::{curl, deploy_guestbook, prepare_guestbook};
 use crate::lab_volume_backups::servers::Servers;
 use crate::{TIMEOUT, app_file, exactly, live, require_lab, wait_for_output};
 
-const PASSPHRASE: &str = "correct horse";
+pub const PASSPHRASE: &str = "correct horse";
 /// restic derives a key in each of its runs, and a backup has several.
 const BACKING_UP: Duration = Duration::from_secs(300);
 
@@ -42,7 +42,7 @@ fn state(machine: &Machine) -> ClusterBackupStatus {
 }
 
 /// Switches the first `peers` machines off for good, and starts the restore on the next one.
-fn lose_all_and_restore<'a>(lab: &'a mut Lab, peers: usize, target: &str) -> &'a Machine {
+pub fn lose_all_and_restore<'a>(lab: &'a mut Lab, peers: usize, target: &str) -> &'a Machine {
     for at in 0..peers {
         lab.die(at).unwrap();
         // The lab finds its leftovers through the other files.

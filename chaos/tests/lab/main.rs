@@ -45,6 +45,7 @@ mod lab_examples_spark_plugin;
 mod lab_examples_storm;
 mod lab_examples_torchrun;
 mod lab_examples_traefik;
+mod lab_examples_wordpress;
 mod lab_examples_zookeeper;
 mod lab_failover;
 mod lab_fallback;
