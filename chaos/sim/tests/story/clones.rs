@@ -38,7 +38,8 @@ fn assert_keeps(cluster: &mut TestCluster, keeper: usize) {
         assert_eq!(cluster.world.machines[keeper].id, id, "both twins retired");
         let is_placed = cluster.by_machine("db")[keeper] == 1 && cluster.running("db") == 1;
         let are_four = cluster.world.machines.iter().all(|machine| machine.is_up());
-        is_placed && are_four && cluster.running("web") == 6 && convergence::agree(&cluster.world)
+        let has_converged = is_placed && are_four && cluster.running("web") == 6 && convergence::agree(&cluster.world);
+        has_converged && cluster.view(0).outages().is_empty()
     });
     assert_eq!(cluster.view(0).status().warnings, [] as [String; 0]);
 }
