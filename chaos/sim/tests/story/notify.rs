@@ -418,5 +418,5 @@ fn a_new_task_that_is_not_ready_yet_resolves_nothing() {
         story.cluster.deploy("shop", vec![("web", ServiceSpec { replicas: 1, ..slow(name, "unfit") })]);
         story.run(150);
     }
-    assert_eq!(story.take("all"), ["Firing rollout_failed shop.web", "Firing task_failing shop.web"]);
+    assert_eq!(story.take("all"), ["Firing task_failing shop.web"]);
 }
