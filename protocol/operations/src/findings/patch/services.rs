@@ -136,6 +136,13 @@ fn port_entry(port: &PortSpec) -> String {
         0 => first.to_string(),
         more => format!("{first}-{}", first.saturating_add(more)),
     };
+    // Only the short syntax takes a range.
+    if port.following > 0 {
+        let address = port.host_ip.map(|ip| if ip.is_ipv6() { format!("[{ip}]:") } else { format!("{ip}:") });
+        let published = port.host.map(range).or(address.as_ref().map(|_| String::new())).map(|ports| ports + ":");
+        let start: String = address.into_iter().chain(published).collect();
+        return quoted(&format!("{start}{}/{}", range(port.container), port.protocol));
+    }
     let all = json!({
         "target": range(port.container), "published": port.host.map(range), "protocol": port.protocol,
         "host_ip": port.host_ip, "mode": port.mode, "name": port.name,
