@@ -120,5 +120,7 @@ fn a_single_machine_with_a_new_card_needs_a_confirmation_only_if_its_files_were_
     let confirmed = lab.machine(0).done(&["machine", "confirm", "m1"]).unwrap();
     assert!(confirmed.stderr.contains("confirmed the new hardware of m1"), "{confirmed:?}");
     wait_for_starts(&lab, 0, 3);
+    // The process writes before its peer learns that it runs.
+    lab.machine(0).ps_until("the task", TIMEOUT, |rows| rows.iter().any(|row| row.state == "running")).unwrap();
     assert_eq!(lab.machine(0).status().unwrap().warnings, [] as [String; 0]);
 }
