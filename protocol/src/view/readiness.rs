@@ -189,9 +189,11 @@ impl View<'_> {
     fn failed_volume_of(&self, document: &Document, spec: &ServiceSpec) -> Option<(&'static str, String)> {
         spec.container.mounts.names(&document.app).find_map(|(stored, _)| {
             let (holder, volume) = volumes::holder(&self.brain.env, &stored)?;
-            let blocked = self.blocked_reason(&volume.id, &stored);
-            self.lost_machine([holder].into_iter())
-                .or(blocked.map(|_| (Finding::VOLUME_BLOCKED, unqualify(&stored).1.into())))
+            let blocked = self.blocked_reason(&volume.id, &stored).map(|_| Finding::VOLUME_BLOCKED);
+            let missing =
+                self.brain.index().volumes.missing.has(&holder, &volume.id).then_some(Finding::VOLUME_DAMAGED);
+            let fault = blocked.or(missing).map(|kind| (kind, unqualify(&stored).1.into()));
+            self.lost_machine([holder].into_iter()).or(fault)
         })
     }
 

@@ -56,6 +56,9 @@ fn a_task_waits_until_its_missing_volume_is_back_or_released() {
             let warnings = cluster.view(other).status().warnings;
             let reason = format!("shop.db is pending: the data of volume {name} is missing on m{home}");
             assert!(matches!(&warnings[..], [only] if only.starts_with(&reason)), "{warnings:?}");
+            let findings = cluster.view(other).findings();
+            let shortage = findings.iter().find(|finding| finding.kind == "service_down").unwrap();
+            assert!(template != "data" || shortage.cause == Some(("volume_damaged", name.into())), "{shortage:?}");
             match is_released {
                 true => assert!(release(&mut cluster).unwrap().is_ok()),
                 false => report(&mut cluster, home, |_| ()),

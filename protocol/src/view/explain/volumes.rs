@@ -184,6 +184,7 @@ impl View<'_> {
             let mut finding =
                 of_service(Finding::TASK_BLOCKED, app, name, |service| format!("{service} is pending: {volume}"));
             finding.cause = Some((Finding::SERVICE_DOWN, finding.subject.clone()));
+            finding.pending_service = Some(finding.subject.clone());
             Some(finding)
         });
         let mut all: Vec<Finding> = said.collect();
@@ -193,7 +194,9 @@ impl View<'_> {
                 all.iter().position(|one| one.kind == Finding::TASK_BLOCKED && one.text.ends_with(&missing.text));
             let mut finding = missing;
             if let Some(at) = waiting {
-                finding.text = all.remove(at).text;
+                let blocked = all.remove(at);
+                finding.text = blocked.text;
+                finding.pending_service = blocked.pending_service;
             }
             all.push(finding);
         }

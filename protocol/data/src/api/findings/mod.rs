@@ -61,6 +61,8 @@ pub struct Finding {
     pub apps: BTreeSet<String>,
     /// The kind and the subject of the finding that explains this one.
     pub cause: Option<(&'static str, String)>,
+    /// The service whose lack of tasks the text already describes.
+    pub pending_service: Option<String>,
     /// The machine, if the finding affects everything on one.
     pub machine: Option<PeerId>,
     /// It changes when there is something new to say, unlike the text, which can change at any time.
@@ -126,7 +128,11 @@ impl Finding {
 pub fn lines(findings: &[Finding], namespace: &str) -> Vec<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     let mut lines = Vec::new();
-    for finding in findings.iter().filter(|finding| !finding.is_uncertain) {
+    let pending: BTreeSet<_> =
+        findings.iter().filter_map(|finding| Some((&finding.namespace, finding.pending_service.as_ref()?))).collect();
+    let is_repeated =
+        |one: &Finding| one.kind == Finding::SERVICE_DOWN && pending.contains(&(&one.namespace, &one.subject));
+    for finding in findings.iter().filter(|finding| !finding.is_uncertain && !is_repeated(finding)) {
         let count = counts.entry(finding.kind).or_default();
         *count += 1;
         if *count <= LINES_PER_KIND_MAX {
