@@ -18,7 +18,7 @@ export const TIMEOUT_MS = 60_000;
 /** Text that runs code or adds an element if a page parses it as markup. */
 export const HOSTILE = `<img src=x onerror=alert(1)><b id="hostile">'&amp;</b>`;
 
-/** @type {{machines: Record<MachineName, {socket: string, url: string, tls: string}>, faults: string, cli: string, directory: string}} */
+/** @type {{machines: Record<MachineName, {socket: string, url: string, tls: string}>, faults: string, cli: string, directory: string, shard: [number, number]}} */
 export const lab = JSON.parse(process.env.RIALTO_TEST_LAB ?? "null");
 export const browser = await launch();
 

@@ -12,9 +12,25 @@ use crate::scripted_faults::run_with_faults;
 /// The machine that acts as the user's computer.
 const LAPTOP: usize = 3;
 const LIMIT: Duration = Duration::from_secs(840);
+/// The files are divided among this many clusters, so that each stays well within the limit on a busy host.
+const SHARDS: usize = 3;
 
 #[test]
-fn the_dashboard_passes_its_browser_tests() {
+fn the_dashboard_passes_the_first_shard_of_its_browser_tests() {
+    run_shard(0);
+}
+
+#[test]
+fn the_dashboard_passes_the_second_shard_of_its_browser_tests() {
+    run_shard(1);
+}
+
+#[test]
+fn the_dashboard_passes_the_third_shard_of_its_browser_tests() {
+    run_shard(2);
+}
+
+fn run_shard(shard: usize) {
     let Some(node) = rialto_test_support::browser_script("run.js") else { return };
     if !require_lab() {
         return;
@@ -33,6 +49,7 @@ fn the_dashboard_passes_its_browser_tests() {
     let description = json!({
         "machines": machines.collect::<serde_json::Map<_, _>>(),
         "faults": faults,
+        "shard": [shard, SHARDS],
         "cli": lab.machine(0).cli_command(&[]).get_program().to_string_lossy(),
         "directory": lab.folder(),
     });
