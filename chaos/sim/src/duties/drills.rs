@@ -119,6 +119,13 @@ impl Part for Drills {
     }
 
     fn step(&mut self, world: &mut World) {
+        if self.is_calm {
+            // The only result may have been lost with its machine.
+            self.asked = honest(world).find(|at| {
+                let status = look(world, *at).and_then(|view| view.in_namespace(NAMESPACE).drill_status(APP));
+                status.is_some_and(|status| status.next_at.is_none() && status.running_on.is_none())
+            });
+        }
         for at in running(world) {
             let daemon = self.daemons.of(world, at).clone();
             if daemon.until_ms <= world.now_ms() {
@@ -145,9 +152,7 @@ impl Part for Drills {
             if status.as_ref().is_none_or(|status| status.running_on.is_some()) {
                 return Err(format!("a drill does not end: m{at} shows {status:?}"));
             }
-            // The only result may have left with a removed machine.
             if status.is_some_and(|status| status.next_at.is_none()) {
-                self.asked = Some(at);
                 return Err("no drill has a result".into());
             }
         }
