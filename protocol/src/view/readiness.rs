@@ -165,7 +165,8 @@ impl View<'_> {
 
     /// Whether a slot lacks its task only because of a deploy, a restart or a schedule.
     fn starts_on_request(&self, spec: &ServiceSpec, entries: &[ClaimEntry]) -> bool {
-        let past = entries.iter().filter(|entry| entry.claim.state.has_ended() || !self.is_up_now(&entry.owner));
+        let past =
+            entries.iter().filter(|entry| entry.claim.state >= ClaimState::Stopping || !self.is_up_now(&entry.owner));
         let last = past.max_by_key(|entry| entry.claim.attempt);
         match spec.schedule {
             Some(_) => entries.iter().any(|entry| !entry.claim.state.has_ended() && self.is_up_now(&entry.owner)),

@@ -420,3 +420,24 @@ fn a_new_task_that_is_not_ready_yet_resolves_nothing() {
     }
     assert_eq!(story.take("all"), ["Firing task_failing shop.web"]);
 }
+
+#[test]
+fn a_rollout_is_planned_although_the_slot_has_crashed_before() {
+    let version = |version: &str| {
+        let environment = [("VERSION".to_string(), version.to_string())].into();
+        vec![("web", ServiceSpec { command: vec!["version".into()], environment, ..service(2, 100) })]
+    };
+    let mut cluster = TestCluster::new(1, 3);
+    for earlier in ["bad", "1"] {
+        cluster.deploy("shop", version(earlier));
+        cluster.run(60_000);
+    }
+    cluster.deploy("shop", version("2"));
+    let mut planned = BTreeSet::new();
+    for _ in 0..1_000 {
+        cluster.run(10);
+        let findings = cluster.view(0).findings();
+        planned.extend(findings.iter().filter(|one| one.kind == "service_down").map(|one| one.is_planned));
+    }
+    assert_eq!(planned, [true].into());
+}
