@@ -96,8 +96,12 @@ fn visit<E: From<ImageError>>(
             }
             each(member, map, &mut content)?;
         }
-        io::copy(&mut blocks, &mut io::sink()).map_err(broken)?;
-        if blocks.limit() > 0 {
+        io::copy(&mut content, &mut io::sink()).map_err(broken)?;
+        let is_whole = content.limit() == 0;
+        let padding = io::copy(&mut blocks, &mut io::sink()).map_err(broken)?;
+        // `umoci insert` writes layers without the last padding. Unlike a backup, an image has digests that show a cut.
+        let is_unpadded_end = is_whole && padding == 0 && !allows_sparse;
+        if blocks.limit() > 0 && !is_unpadded_end {
             return Err(invalid("it ends in the middle of an entry").into());
         }
     }
