@@ -185,7 +185,7 @@ fn a_service_is_built_and_a_failed_build_changes_nothing() {
     let claims = || live(&machine.ps().unwrap(), "shop").iter().map(|row| row.claim.clone()).collect::<Vec<_>>();
 
     let mut without = project.command(machine, &["deploy"]);
-    let refused = run_within(without.env_remove("RIALTO_BUILDER").env("PATH", &project.0), TIMEOUT).unwrap();
+    let refused = run_within(without.env("RIALTO_BUILDER", "buildah").env("PATH", &project.0), TIMEOUT).unwrap();
     assert!(refused.code == 1 && refused.stderr.contains("install docker, podman or buildah"), "{refused:?}");
     deploy().ok().unwrap();
     runs("built 1\n");
