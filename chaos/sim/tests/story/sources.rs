@@ -180,7 +180,8 @@ fn a_commit_is_deployed_again_if_a_concurrent_rollback_wins_the_merge() {
             word: RolloutCommand::Back,
         };
         story.cluster.world.call((worker + 1) % MACHINES, back).unwrap().unwrap();
-        story.run(TICK_MS);
+        // The worker prepares the commit in two steps, and deploys it in the third.
+        story.run(3 * TICK_MS);
         assert_eq!(story.deployed(worker), Some(2));
         story.cluster.world.network.mend_all();
         story.cluster.run(15_000);
