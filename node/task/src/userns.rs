@@ -1,4 +1,4 @@
-//! User namespace remapping (the setting `userns-remap`).
+//! User namespace remapping (the setting `userns-remap`, or a task's own choice).
 //!
 //! Each container gets its own user namespace, in which the IDs 0, 1, … map to the unprivileged host IDs FIRST, FIRST +
 //! 1, …. Image layers and volumes keep the IDs that tasks see and are exposed through idmapped mounts, so changing the
@@ -66,6 +66,15 @@ pub struct Remap {
     /// The host ID of the container's root.
     pub first: u32,
     pub count: u32,
+}
+
+/// The range of a task that needs a user namespace on a machine without the setting. It lies above the ranges that
+/// `useradd` and systemd give out.
+const DEFAULT: Remap = Remap { first: 0x7000_0000, count: 1 << 27 };
+
+/// The mapping of a task on a machine with this setting.
+pub fn of_task(setting: Option<Remap>, container: &Container) -> Option<Remap> {
+    setting.or(container.has_user_namespace().then_some(DEFAULT))
 }
 
 impl FromStr for Remap {
@@ -192,7 +201,10 @@ impl Users {
 
 /// Returns an error message if a service requests something that a remapped container cannot have.
 pub fn unsupported_option(container: &Container) -> Option<String> {
-    let why = "this machine runs tasks in user namespaces (userns-remap in its rialtod.toml)";
+    let why = match container.has_user_namespace() {
+        true => "the task has a user namespace (x-rialto.user_namespace)",
+        false => "this machine runs tasks in user namespaces (userns-remap in its rialtod.toml)",
+    };
     if container.privileged {
         return Some(format!("cannot run a privileged task: {why}"));
     }

@@ -1,4 +1,4 @@
-//! Parses `build`. The client runs the builder; a service's specification has only the resulting image.
+//! Parses `build`. A service's specification has only the resulting image.
 
 use super::container::switch;
 use super::keys::{self, Support};
@@ -7,6 +7,7 @@ use super::parse::{Reader, join};
 use super::placement;
 use super::quantity::{self, shown};
 use super::tree::{Entry, Node, Value};
+use crate::model::build_task::BuildSettings;
 use crate::model::constraint::oci_architecture;
 use crate::model::volume::Content;
 
@@ -34,11 +35,18 @@ pub struct Build {
     pub image: Option<String>,
     /// Whether `pull_policy` is `build`.
     pub is_forced: bool,
+    /// They apply if the cluster builds.
+    pub settings: BuildSettings,
     /// The platforms that the file permits, each as `linux/ARCHITECTURE[/VARIANT]`. An empty list permits all.
     platforms: Vec<String>,
 }
 
 impl Build {
+    /// The architectures that the file permits. An empty list permits all.
+    pub fn architectures(&self) -> Vec<String> {
+        self.platforms.iter().map(|platform| architecture(platform).into()).collect()
+    }
+
     /// The platform to build for, or `None` for the builder's own. `machine` is the architecture of the machine that
     /// stores the image, and `builder` is that of the builder.
     pub fn platform(&self, machine: Option<&str>, builder: &str) -> Option<String> {
@@ -154,6 +162,7 @@ fn option(reader: &mut Reader, entry: &Entry, path: &str, build: &mut Build) {
             }
             return;
         }
+        "x-rialto" => return settings(reader, node, path, &mut build.settings),
         "secrets" => return secrets(reader, node, path, build),
         name => {
             if let Some(key) = keys::BUILD.key(name).filter(|key| key.support == Support::Ignored) {
@@ -163,6 +172,19 @@ fn option(reader: &mut Reader, entry: &Entry, path: &str, build: &mut Build) {
         }
     };
     build.options.extend(values.into_iter().map(|value| format!("--{flag}={value}")));
+}
+
+fn settings(reader: &mut Reader, node: &Node, path: &str, settings: &mut BuildSettings) {
+    let mut number = |key: &str, read: fn(&str) -> Result<u64, String>| {
+        reader.value(node.get(key).filter(|value| value.scalar().is_some())?, &join(path, key), read)
+    };
+    settings.memory_bytes = number("memory", quantity::memory).unwrap_or(settings.memory_bytes);
+    settings.disk_bytes = number("disk", quantity::memory).unwrap_or(settings.disk_bytes);
+    settings.deadline_ms = number("deadline", super::extension::duration).unwrap_or(settings.deadline_ms);
+    settings.builder = node.get("builder").and_then(Node::scalar).filter(|name| !name.is_empty()).map(String::from);
+    if let Some(message) = settings.fault() {
+        reader.error(node.place, path, message);
+    }
 }
 
 /// The entries of a mapping, of a list of `NAME[=VALUE]`, or of one such scalar. The shape has been checked.

@@ -122,6 +122,21 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
         options.keeps_machine = reader.value(&entry.value, &path, container::switch).unwrap_or(false);
         service.set_options(options);
     }
+    if let Some(entry) = level.remove("follow_image") {
+        let mut options = service.options().clone();
+        let path = join(path, "follow_image");
+        options.follow_image_ms = reader.value(&entry.value, &path, duration);
+        service.set_options(options);
+        if let Some(message) = service.follow_image_fault() {
+            reader.error(entry.value.place, &path, message);
+        }
+    }
+    if let Some(entry) = level.remove("user_namespace") {
+        let mut options = service.container.options().clone();
+        let path = join(path, "user_namespace");
+        options.user_namespace = reader.value(&entry.value, &path, container::switch).unwrap_or(false);
+        service.container.set_options(options);
+    }
     if let Some(entry) = level.remove("progress_deadline") {
         let path = join(path, "progress_deadline");
         service.rollout.progress_deadline_ms = reader.value(&entry.value, &path, duration);

@@ -214,4 +214,20 @@ impl View<'_> {
         });
         remarks.collect()
     }
+
+    /// Whether a task of this machine builds an image.
+    pub fn is_build_task(&self, claim: &crate::base::ids::ClaimId) -> bool {
+        let spec = self.brain.bidder().claims.get(claim).and_then(|mine| mine.spec.as_ref());
+        spec.is_some_and(|spec| spec.container.options().build)
+    }
+
+    /// The namespaces and names of the apps with a service that follows its image. `None` if no app can have one yet.
+    pub fn apps_following_images(&self) -> Option<Vec<(String, String)>> {
+        self.brain.state().floor().filter(|floor| floor.protocol >= crate::wire::PROTOCOL_TRUST)?;
+        let following = self.apps_within(Reach::Cluster).filter(|(_, document)| {
+            let mut services = document.spec.services.values();
+            super::findings::is_lasting(document) && services.any(|one| one.options().follow_image_ms.is_some())
+        });
+        Some(following.map(|(app, _)| (app.namespace.clone(), app.name.clone())).collect())
+    }
 }

@@ -111,7 +111,9 @@ impl View<'_> {
             let shares = |one: &Candidate<'_>| {
                 let joins = || service.networks.iter().any(|name| name.starts_with(&one.app.name));
                 // A one-off task has the host name of its base service, and must not get that service's traffic.
-                one.service.container.base_service().is_none() && (!one.service.networks.is_empty() || joins())
+                one.service.container.base_service().is_none()
+                    && !one.service.is_system_task()
+                    && (!one.service.networks.is_empty() || joins())
             };
             apps.flat_map(|(app, document)| Candidate::all(app, &document.spec)).filter(shares).collect::<Vec<_>>()
         };

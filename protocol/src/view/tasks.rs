@@ -178,10 +178,13 @@ impl View<'_> {
         live
     }
 
-    /// The names of the system tasks among the `rows` of one app or of all.
+    /// The names of the system tasks and builds among the `rows` of one app or of all.
     pub fn system_tasks(&self, app: Option<&str>, rows: &[TaskRow]) -> BTreeSet<String> {
         let claimed = self.claims_of(app).filter(|entry| is_of_system_task(entry)).map(|entry| &entry.claim.task.app);
-        let defined = self.living_of(app).filter(|(_, document)| document.spec.has_system_mark()).map(|(app, _)| app);
+        let defined = self.living_of(app).filter_map(|(app, document)| {
+            let is_build = document.spec.services.values().any(|service| service.container.options().build);
+            (is_build || document.spec.has_system_mark()).then_some(app)
+        });
         let apps: BTreeSet<&String> = claimed.chain(defined).map(|app| &app.name).collect();
         rows.iter().filter(|row| apps.contains(&row.app)).map(|row| row.task.clone()).collect()
     }

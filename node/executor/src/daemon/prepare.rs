@@ -60,14 +60,15 @@ impl Supervisor {
     fn check_host(&self, spec: &TaskSpec) -> Result<(), String> {
         let spec = &*super::docker_socket::without_missing_socket(spec);
         let (config, container) = (&self.config, &spec.container);
-        if let Some(unsupported) = config.remap.and_then(|_| userns::unsupported_option(container)) {
+        let remap = userns::of_task(config.remap, container);
+        if let Some(unsupported) = remap.and_then(|_| userns::unsupported_option(container)) {
             return Err(unsupported);
         }
         for device in &container.devices {
             std::fs::metadata(&device.host).map_err(|error| format!("device {}: {error}", device.host))?;
         }
         mounts::require_direct_binds(spec, &[]).map_err(|error| error.to_string())?;
-        mounts::check_binds(&container.mounts, &config.provisions.allows, &config.hide, config.remap)
+        mounts::check_binds(&container.mounts, &config.provisions.allows, &config.hide, remap)
             .map_err(|error| error.to_string())
     }
 }

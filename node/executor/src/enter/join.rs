@@ -48,7 +48,7 @@ pub fn start(entered: &Entered, program: &Program, spec: &oci::Spec, error_pipe:
     match raw_clone(libc::SIGCHLD)? {
         0 => {
             let code = match join(entered, spec).and_then(|()| raw_clone(libc::CLONE_PARENT | libc::SIGCHLD)) {
-                Ok(0) => become_program(program, spec, error_pipe),
+                Ok(0) => become_program(program, spec, error_pipe, entered.plan.container.options().build),
                 Ok(pid) => i32::from(write_all(&write, &pid.to_ne_bytes()).is_err()),
                 Err(error) => {
                     let _ = write_all(error_pipe, error.to_string().as_bytes());
@@ -111,10 +111,10 @@ fn join(entered: &Entered, spec: &oci::Spec) -> io::Result<()> {
 }
 
 /// Executes the program. Returns only on failure, with the exit code to use.
-fn become_program(program: &Program, spec: &oci::Spec, error_pipe: &OwnedFd) -> i32 {
+fn become_program(program: &Program, spec: &oci::Spec, error_pipe: &OwnedFd, is_build: bool) -> i32 {
     // Only Rialto's own processes avoid huge pages.
     let _ = nix::sys::prctl::set_thp_disable(false);
-    let (code, why) = match bind(program, spec) {
+    let (code, why) = match bind(program, spec, is_build) {
         Err(error) => (126, format!("{}: {error}", program.arguments[0])),
         Ok(()) => {
             if program.has_reaper {
@@ -139,7 +139,7 @@ fn become_program(program: &Program, spec: &oci::Spec, error_pipe: &OwnedFd) -> 
     code
 }
 
-fn bind(program: &Program, spec: &oci::Spec) -> io::Result<()> {
+fn bind(program: &Program, spec: &oci::Spec, is_build: bool) -> io::Result<()> {
     let failed = |what: &str| {
         let what = what.to_string();
         move |errno: Errno| io::Error::other(format!("{what}: {}", errno.desc()))
@@ -166,8 +166,10 @@ fn bind(program: &Program, spec: &oci::Spec) -> io::Result<()> {
     Errno::result(unsafe { libc::setgroups(groups.len(), groups.as_ptr()) }).map_err(failed("groups"))?;
     let profile = spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref());
     // An exec session never gains privileges, even if the container's own programs may. The flag is also needed to load
-    // a seccomp filter without capabilities.
-    set_no_new_privs().map_err(failed("no-new-privileges"))?;
+    // a seccomp filter without capabilities. A builder runs in a session, and its steps may use `sudo`.
+    if !is_build || program.user.uid != 0 {
+        set_no_new_privs().map_err(failed("no-new-privileges"))?;
+    }
     // SAFETY: the call takes only flags.
     Errno::result(unsafe { libc::prctl(libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }).map_err(failed("capabilities"))?;
     // SAFETY: the call takes only integers.

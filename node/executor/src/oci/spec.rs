@@ -43,6 +43,9 @@ pub fn capabilities(
     if container.privileged {
         names = all().collect();
     }
+    if remapped && container.options().build {
+        names.extend(rialto_data::model::build_task::CAPABILITIES.map(str::to_owned));
+    }
     for dropped in &container.cap_drop {
         names.retain(|name| dropped != "ALL" && name != dropped);
     }

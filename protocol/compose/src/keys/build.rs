@@ -35,6 +35,18 @@ pub const BUILD: Level = Level {
         ignored("tags", List(&Text), "Rialto tags the image with its ID"),
         ignored("ulimits", Named(&Either(&[Text, Map(&ULIMIT)])), "the builder uses its own limits"),
         supported("platforms", List(&Text), "one is built: that of the peer if it is listed, or else the first"),
+        supported("x-rialto", Map(&BUILD_EXTENSION), "the settings of a [build in the cluster](../apps/builds.md)"),
+    ],
+};
+
+const BUILD_EXTENSION: Level = Level {
+    name: "x-rialto of a build",
+    path: "services.NAME.build.x-rialto",
+    keys: &[
+        supported("builder", Text, "an image with buildah; default: the machine's own buildah"),
+        supported("memory", Text, "default `4g`"),
+        supported("disk", Text, "default `20g`"),
+        supported("deadline", Text, "default `1h`"),
     ],
 };
 

@@ -143,6 +143,12 @@ fn check_service(service: &ServiceSpec) -> Result<(), Fault> {
     if service.container.options().backup.is_some() {
         return fault(".container.network.task.backup", "only a peer can define a backup task".into());
     }
+    if service.container.options().build {
+        return fault(".container.network.task.build", "only a peer can define the task of a build".into());
+    }
+    if let Some(message) = service.follow_image_fault() {
+        return fault(".metadata.options.follow_image_ms", message.into());
+    }
     if service.is_provider_task() {
         return fault(".container.network.task.provider", "only a peer can define the task of a provider".into());
     }

@@ -267,6 +267,10 @@ impl Container {
     /// Validates the options. Returns the invalid field and an error message.
     pub fn fault(&self) -> Option<(String, String)> {
         let fault = |field: &str, message: String| Some((field.to_string(), message));
+        if self.has_user_namespace() && (self.privileged || !self.host_namespaces.is_empty()) {
+            let message = "a task with x-rialto.user_namespace cannot be privileged or share a namespace of the host";
+            return fault("", message.into());
+        }
         let long = |text: &str| text.len() > VALUE_BYTES_MAX || text.contains('\0');
         let lists = [self.group_add.len(), self.tmpfs.len(), self.cap_add.len(), self.cap_drop.len()];
         if lists.into_iter().chain([self.sysctls.len(), self.devices.len()]).any(|length| length > OPTIONS_MAX) {

@@ -42,6 +42,18 @@ pub fn short(digest: &str) -> String {
     digest.trim_start_matches("sha256:").chars().take(12).collect()
 }
 
+impl super::ServiceSpec {
+    /// Returns an error message if the service follows its image and cannot.
+    #[doc(hidden)]
+    pub fn follow_image_fault(&self) -> Option<&'static str> {
+        if !(1_000..=30 * 86_400_000).contains(&self.options().follow_image_ms?) {
+            return Some("the time between lookups must be from 1 s to 30 days");
+        }
+        let is_fixed = self.image == "host" || digest_of(&self.image).is_some();
+        is_fixed.then_some("only a tag can be followed, and this image never changes")
+    }
+}
+
 /// One digest of a tag.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Build)]
 #[non_exhaustive]

@@ -38,6 +38,7 @@ mod backup_policy;
 pub mod backup_record;
 pub mod backup_target;
 pub mod backup_task;
+pub mod build_task;
 pub mod certificate;
 pub mod change;
 pub mod cluster_backup;

@@ -36,7 +36,7 @@ impl AppSpec {
     ///
     /// If the service uses the network namespace of another and `may_join` is false, the task gets its own.
     pub fn one_off(&self, app: &str, name: &str, slot: &str, may_join: bool) -> Option<ServiceSpec> {
-        let service = self.services.get(name)?;
+        let service = self.services.get(name).filter(|service| !service.container.options().build)?;
         let mut membership = Membership { private: Some(Vec::new()), ..Membership::default() };
         membership.links.clone_from(&service.membership.links);
         let mut task = ServiceSpec {

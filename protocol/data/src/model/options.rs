@@ -65,6 +65,9 @@ pub struct ServiceOptions {
     /// Whether a pool must not move the service's tasks in order to shrink.
     #[serde(skip_serializing_if = "is_default")]
     pub keeps_machine: bool,
+    /// The time between lookups of the image's tag, in ms. A new digest starts a rollout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub follow_image_ms: Option<u64>,
     /// The kinds of findings that `rialto check` does not report for the service.
     #[serde(skip_serializing_if = "is_default")]
     pub accept: BTreeSet<String>,
@@ -161,6 +164,12 @@ pub struct TaskOptions {
     /// Marks the task in which a peer runs a pool's provider.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provider: Option<ProviderTask>,
+    /// Marks the task in which a peer builds an image.
+    #[serde(skip_serializing_if = "is_default")]
+    pub build: bool,
+    /// Makes root in the task an unprivileged user of the machine.
+    #[serde(skip_serializing_if = "is_default")]
+    pub user_namespace: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub tier: Tier,
     /// For a gang: when one task fails or is lost, all tasks stop and start again.

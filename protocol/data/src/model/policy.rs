@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::app::ServiceSpec;
+use super::build_task::PERMISSION as BUILD;
 use super::container::{Container, Seccomp, unallowed};
 use super::host_namespace::HostNamespace;
 use super::network::NetworkMode;
@@ -90,7 +91,9 @@ impl Policy {
         let mut asks = service.container.asks();
         asks.extend(isolation_asks(&service.container));
         let mut step_images = service.container.pre_start.iter().filter_map(|step| step.image.as_deref());
-        let runs_host = service.image == "host" && !service.is_backup_task();
+        let is_build = service.container.options().build;
+        asks.extend(is_build.then(|| BUILD.into()));
+        let runs_host = service.image == "host" && !service.is_backup_task() && !is_build;
         asks.extend((runs_host || step_images.any(|image| image == "host")).then(|| HOST_IMAGE.into()));
         asks.extend(service.rollout.max_unavailable.map(|_| DISRUPTION_BUDGET.into()));
         asks.extend((service.network_mode == NetworkMode::Host).then(|| HOST_NETWORK.into()));
@@ -194,8 +197,16 @@ fn isolation_asks(container: &Container) -> impl Iterator<Item = String> {
 }
 
 fn permission_fault(permission: &str) -> Option<String> {
-    const FIXED: [&str; 7] =
-        ["*", "privileged", "seccomp=unconfined", HOST_IMAGE, HOST_NETWORK, MACHINE_ADDRESSES, DISRUPTION_BUDGET];
+    const FIXED: [&str; 8] = [
+        "*",
+        "privileged",
+        "seccomp=unconfined",
+        HOST_IMAGE,
+        HOST_NETWORK,
+        MACHINE_ADDRESSES,
+        DISRUPTION_BUDGET,
+        BUILD,
+    ];
     let is_known = match permission.split_once('=') {
         Some(("bind" | "device", path)) => path.starts_with('/') || path == "*",
         Some(("cap", name)) => !name.is_empty() && name.chars().all(|c| c.is_ascii_uppercase() || "_*".contains(c)),

@@ -23,6 +23,8 @@ pub enum SystemKind {
     /// restic, when it lists or reads backups.
     BackupReader,
     Provider,
+    /// A [build](super::build_task). A peer runs it like a system task, but it reserves resources and keeps its log.
+    Build,
 }
 
 impl SystemKind {
@@ -35,6 +37,7 @@ impl SystemKind {
             Self::BackupReader => 4,
             // A pool makes up to 17 calls at once, so one whose provider hangs leaves room for others.
             Self::Provider => 32,
+            Self::Build => 4,
         }
     }
 
@@ -44,6 +47,7 @@ impl SystemKind {
             Self::Git => "git",
             Self::BackupWriter | Self::BackupReader => "backup",
             Self::Provider => "pool",
+            Self::Build => "build",
         }
     }
 
@@ -53,6 +57,7 @@ impl SystemKind {
             Self::Git => "source poller",
             Self::BackupWriter | Self::BackupReader => "backup service",
             Self::Provider => "pool controller",
+            Self::Build => "image builder",
         }
     }
 }

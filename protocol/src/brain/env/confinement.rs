@@ -57,7 +57,7 @@ fn is_self_contained(service: &ServiceSpec) -> bool {
         && service.membership.is_default()
         && service.api.is_none()
         && service.options().routes.is_empty();
-    let is_plain = options.base_service.is_none() && !options.has_system_mark();
+    let is_plain = options.base_service.is_none() && !options.has_system_mark() && !options.build;
     let is_uncounted = !service.is_spare() && !Demand::of(&service.need()).wants_gpus();
     is_independent && is_unreachable && is_plain && is_uncounted && service.container.mounts.volumes.is_empty()
 }

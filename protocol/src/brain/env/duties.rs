@@ -14,6 +14,7 @@
 //! |---|---|---|
 //! | Notifications | `worker_for` | An event can arrive twice, with the same ID. The journals merge. |
 //! | Sources | `worker_for` | Both deploy. The remaining worker finds the other's changes, and deploys the branch again. |
+//! | Followed images | `worker_for` | Both deploy the tag's digest, and both judge its rollout. |
 //! | The standing forecast | `worker_for` | Both compute and report it, which changes nothing in the cluster. |
 //! | The keeper of certificates | `certificate_keeper` | Both may create an authority. The older one stays, and clients that trust the other must fetch the root again. |
 //! | Orders of certificates | `Planner::ranking` | The later announcement is withdrawn. Across a partition both may order, which counts against the directory's limits. A minority waits longer for that reason. |

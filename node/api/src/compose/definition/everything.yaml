@@ -107,6 +107,8 @@ services:
       canary_share: 10%
       routing: any
       keeps_machine: true
+      follow_image: 5m
+      user_namespace: true
       accept: [no_https]
       drill: { schedule: "@weekly", command: [check, --all], load: "import $$DB", timeout: 20m }
       resources: { min: { cpus: 0.05, memory: 32m }, max: { memory: 2g } }

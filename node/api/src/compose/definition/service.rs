@@ -63,6 +63,8 @@ const KEYS: &[(&str, &str)] = &[
     ("x-rialto.restart_together", "container.network.task.restart_together"),
     ("x-rialto.accept", "metadata.options.accept"),
     ("x-rialto.keeps_machine", "metadata.options.keeps_machine"),
+    ("x-rialto.follow_image", "metadata.options.follow_image_ms"),
+    ("x-rialto.user_namespace", "container.network.task.user_namespace"),
     ("x-rialto.ordered", "ordered"),
     ("x-rialto.singleton", "singleton"),
     ("x-rialto.api", "api"),

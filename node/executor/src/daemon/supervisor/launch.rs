@@ -85,7 +85,7 @@ impl Supervisor {
         let spec = &*docker_socket::without_missing_socket(spec);
         let dir = self.dir(claim);
         dir.create()?;
-        let remap = self.config.remap;
+        let remap = userns::of_task(self.config.remap, &spec.container);
         if let Some(unsupported) = remap.and_then(|_| userns::unsupported_option(&spec.container)) {
             return Err(io::Error::other(unsupported));
         }
@@ -191,7 +191,7 @@ impl Supervisor {
             host_network: false,
             bench: self.bench(),
             seccomp_cache: Some(self.config.data.join(SECCOMP_CACHE)),
-            remap: self.config.remap,
+            remap: userns::of_task(self.config.remap, &spec.container),
             hide: self.config.hide.clone(),
             log_bytes_max,
             archives_log,

@@ -32,6 +32,7 @@ pub(super) fn list(all: &mut Settings, container: &Container) {
     }
     // Only `rialto run` sets it.
     all.optional("backup task", container.options().backup.as_ref().map(|_| "true"));
+    all.unless_default("build task", &container.options().build);
     all.optional("provider task", container.options().provider.as_ref().map(|_| "true"));
     all.optional("--service", container.base_service().map(|base| format!("{}.{}", base.app, base.service)));
     isolation(all, container);
