@@ -78,6 +78,11 @@ impl Client {
         self.begin_session(Call::get(query.0)).await
     }
 
+    /// Opens the session of a build in the cluster (`GET /v1/builds`).
+    pub async fn build_session(&self) -> Result<(SessionReader, SessionWriter), Error> {
+        self.begin_session(Call::get("/v1/builds")).await
+    }
+
     async fn upgraded(&self, path: String, open: Open) -> Result<(SessionReader, SessionWriter), Error> {
         self.upgrade(Call::get(path), open).await
     }

@@ -1,19 +1,21 @@
-// A source is added, drifts, is synced and is removed.
+// A source is added, builds, drifts, is synced, is paused and is removed.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
-import { mkdirSync, writeFileSync } from "node:fs";
+import { copyFileSync, mkdirSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 
 import { HOSTILE, lab, open, rialto, test, until } from "./harness.js";
 
-const COMPOSE = `services: {web: {image: host, command: [sleep, "600"], stop_grace_period: 0s}}`;
+const COMPOSE = `services: {web: {build: ., command: [/busybox, sleep, "600"], stop_grace_period: 0s}}`;
 
 test("a deployer adds a source and undoes its drift", async (t) => {
   const directory = `${lab.directory}/repository`;
   const git = (/** @type {string[]} */ ...args) => execFileSync("git", args, { cwd: directory, stdio: "ignore" });
   mkdirSync(directory);
   writeFileSync(`${directory}/compose.yaml`, COMPOSE);
+  writeFileSync(`${directory}/Dockerfile`, "FROM scratch\nCOPY busybox /\n");
+  copyFileSync("/bin/busybox", `${directory}/busybox`);
   git("init", "--initial-branch=main");
   git("add", "--all");
   git("-c", "user.name=Ada", "-c", "user.email=ada@example.com", "commit", "--message", HOSTILE);
@@ -37,11 +39,18 @@ test("a deployer adds a source and undoes its drift", async (t) => {
   await row.getByText("synced").waitFor();
   assert.ok((await row.innerText()).includes(HOSTILE));
 
+  await row.getByRole("link", { name: /^build-/ }).click();
+  await page.getByText("COPY busybox /").waitFor();
+  await page.goBack();
+
   await rialto(["scale", "followed.web=2"]);
   await row.getByText("root: scale web to 2").waitFor();
   await row.getByRole("button", { name: "Sync" }).click();
   await form.getByRole("button", { name: "Sync" }).click();
   await row.getByText("synced").waitFor();
+
+  await row.getByRole("button", { name: "Pause" }).click();
+  await row.getByText("paused").waitFor();
 
   await row.getByRole("button", { name: "Remove followed" }).click();
   await form.getByRole("button", { name: "Remove" }).click();

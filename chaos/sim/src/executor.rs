@@ -308,6 +308,9 @@ fn ending(spec: &TaskSpec) -> Option<(u64, i32)> {
         "fail" => Some((0, number(1) as i32)),
         // Fails at once if the version is marked as bad.
         "version" if spec.environment.get("VERSION").is_some_and(|version| version.ends_with("bad")) => Some((0, 3)),
+        "version" if spec.image_digest.as_ref().is_some_and(|digest| digest.ends_with("bad")) => Some((0, 3)),
+        // Fails after this many ms.
+        "fail-after" => Some((number(1) * 1000, 1)),
         // Fails before the given attempt, and then runs the rest of the command.
         "until" if u64::from(spec.attempt) < number(1) => Some((300_000, 1)),
         "until" if word(2) == "true" => Some((0, 0)),

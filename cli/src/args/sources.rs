@@ -40,6 +40,20 @@ pub enum Source {
         #[command(flatten)]
         wait: SourceWait,
     },
+    /// Stop deploying new commits, and cancel a running build.
+    #[command(after_help = "Example:\n  rialto source pause shop")]
+    Pause {
+        /// Name of the source.
+        name: String,
+    },
+    /// Deploy the latest commit of a paused source, and follow it again.
+    #[command(after_help = "Example:\n  rialto source resume shop")]
+    Resume {
+        /// Name of the source.
+        name: String,
+        #[command(flatten)]
+        wait: SourceWait,
+    },
     /// Remove a source. Its app keeps running.
     #[command(visible_alias = "remove", after_help = "Example:\n  rialto source rm shop")]
     Rm {
@@ -59,6 +73,24 @@ pub struct SourceSettings {
     /// The branch to follow [default: main].
     #[arg(long, value_name = "NAME")]
     pub branch: Option<String>,
+    /// Follow the highest version among the tags that match, such as 'v*'.
+    #[arg(long, value_name = "PATTERN", conflicts_with = "branch")]
+    pub tag: Option<String>,
+    /// Stay at this commit, given by its full hash.
+    #[arg(long, value_name = "HASH")]
+    pub commit: Option<String>,
+    /// Deploy this commit although it takes data or values from the app.
+    #[arg(long, value_name = "HASH")]
+    pub accept: Option<String>,
+    /// Set a variable of the Compose files; repeatable.
+    #[arg(short, long, value_name = "NAME=VALUE", value_parser = assignment)]
+    pub env: Vec<(String, String)>,
+    /// Take a variable's value from a secret; repeatable.
+    #[arg(long, value_name = "NAME=SECRET", value_parser = assignment)]
+    pub env_secret: Vec<(String, String)>,
+    /// Remove a variable; repeatable.
+    #[arg(long, value_name = "NAME")]
+    pub env_rm: Vec<String>,
     /// The directory with the Compose file and all files that it uses [default: the whole repository].
     #[arg(long, value_name = "DIR")]
     pub path: Option<String>,
@@ -100,4 +132,8 @@ pub struct SourceWait {
 /// The default parser of a path rejects the empty one.
 fn path_or_empty(text: &str) -> Result<PathBuf, std::convert::Infallible> {
     Ok(text.into())
+}
+
+fn assignment(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("it needs an equals sign")
 }

@@ -51,6 +51,12 @@ pub async fn source(client: &Client, out: Output, command: Source) -> Result<(),
         Source::Sync { name, wait } => {
             follow(client, out, client.sync_source(&name).await.map_err(refusal)?.data, &wait).await
         }
+        Source::Pause { name } => {
+            let row = set_paused(client, &name, true).await?;
+            report(format!("paused source {name}"));
+            out.data(&row, String::new)
+        }
+        Source::Resume { name, wait } => follow(client, out, set_paused(client, &name, false).await?, &wait).await,
         Source::Rm { name } => {
             let rows = client.remove_source(&name).await.map_err(refusal)?.data.sources;
             report(format!("removed source {name}; its app stays until `rialto rm {name}`"));
@@ -59,12 +65,30 @@ pub async fn source(client: &Client, out: Output, command: Source) -> Result<(),
     }
 }
 
+async fn set_paused(client: &Client, name: &str, paused: bool) -> Result<SourceRow, Failure> {
+    let mut spec = client.source(name).await.map_err(refusal)?.data.spec;
+    spec.paused = paused;
+    Ok(client.replace_source(&spec).await?.data)
+}
+
 /// Applies the flags to a definition.
 fn apply(mut spec: SourceSpec, flags: &SourceSettings) -> Result<SourceSpec, Failure> {
     let unless_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     spec.name.clone_from(&flags.name);
     spec.repo = flags.repo.clone().unwrap_or(spec.repo);
     spec.branch = flags.branch.clone().unwrap_or(spec.branch);
+    spec.tag = flags.tag.clone().map_or(spec.tag.filter(|_| flags.branch.is_none()), unless_empty);
+    spec.commit = flags
+        .commit
+        .clone()
+        .map_or(spec.commit.filter(|_| flags.branch.is_none() && flags.tag.is_none()), unless_empty);
+    spec.accept = flags.accept.clone().map_or(spec.accept, unless_empty);
+    for name in flags.env.iter().chain(&flags.env_secret).map(|(name, _)| name).chain(&flags.env_rm) {
+        spec.variables.remove(name);
+        spec.secret_variables.remove(name);
+    }
+    spec.variables.extend(flags.env.clone());
+    spec.secret_variables.extend(flags.env_secret.clone());
     spec.path = flags.path.clone().unwrap_or(spec.path);
     for (list, given) in [(&mut spec.files, &flags.file), (&mut spec.profiles, &flags.profile)] {
         if !given.is_empty() {
@@ -106,13 +130,24 @@ async fn follow(client: &Client, out: Output, mut row: SourceRow, wait: &SourceW
             return Err(Failure::new(Exit::TimedOut, message).hint(hint));
         }
         sleep(POLL_INTERVAL).await;
-        row = retry(async || client.source(&name).await).await?.data;
+        let before = std::mem::replace(&mut row, retry(async || client.source(&name).await).await?.data);
+        if let Some(app) = row.build.as_ref().filter(|_| row.build != before.build) {
+            report(format!("building; `rialto logs -f {}` shows the output", one_line(app)));
+        }
+        if let Some(reason) = row.waiting.as_ref().filter(|_| row.waiting != before.waiting) {
+            report(format!("waiting, because {}", one_line(reason)));
+        }
+    }
+    if row.state == SourceState::Paused {
+        report(format!("source {name} is paused until `rialto source resume {name}`"));
+        return out.data(&row, String::new);
     }
     if let Some(error) = row.error.as_ref().filter(|_| row.state == SourceState::Failed) {
         let hint = format!("the source stays; push a fix, or change it with `rialto source update {name}`");
         return Err(Failure::new(Exit::Failed, one_line(error)).hint(hint));
     }
     row.warnings.iter().for_each(|warning| report(format!("warning: {}", one_line(warning))));
+    row.notes.iter().for_each(|note| report(format!("note: {}", one_line(note))));
     report(format!("{name} is at {}", describe(&row.commit)));
     out.data(&row, String::new)
 }
@@ -121,15 +156,28 @@ fn describe(commit: &Option<Commit>) -> String {
     commit.as_ref().map(|commit| one_line(&format!("{} {}", commit.short(), commit.subject))).unwrap_or_default()
 }
 
+fn followed(spec: &SourceSpec) -> String {
+    one_line(&match (&spec.commit, &spec.tag) {
+        (Some(commit), _) => format!("(commit {commit:.12})"),
+        (None, Some(tag)) => format!("(tag {tag})"),
+        (None, None) => spec.branch.clone(),
+    })
+}
+
 fn list(rows: &[SourceRow]) -> String {
     let cells = |row: &SourceRow| {
         vec![
             row.spec.name.clone(),
             row.state.word().into(),
             row.commit.as_ref().map_or("", Commit::short).into(),
-            one_line(&row.spec.branch),
+            followed(&row.spec),
             one_line(&row.spec.repo),
-            row.error.as_ref().or(row.drift.last()).map(|text| one_line(text)).unwrap_or_default(),
+            row.waiting
+                .as_ref()
+                .or(row.error.as_ref())
+                .or(row.drift.last())
+                .map(|text| one_line(text))
+                .unwrap_or_default(),
         ]
     };
     let header = ["NAME", "STATE", "COMMIT", "BRANCH", "REPOSITORY", "PROBLEM"];
@@ -144,7 +192,7 @@ fn details(row: &SourceRow) -> String {
         ("commit", describe(&row.commit)),
         ("latest commit", if row.head == row.commit { String::new() } else { describe(&row.head) }),
         ("repository", spec.repo.clone()),
-        ("branch", spec.branch.clone()),
+        ("branch", followed(spec)),
         ("path", spec.path.clone()),
         ("files", spec.files.join(", ")),
         ("profiles", spec.profiles.join(", ")),
@@ -153,11 +201,18 @@ fn details(row: &SourceRow) -> String {
         ("secret", spec.secret.clone().unwrap_or_default()),
         ("webhook", row.webhook.clone().unwrap_or_default()),
         ("webhook secret", spec.webhook_secret.clone().unwrap_or_default()),
+        ("latest build", row.build.clone().unwrap_or_default()),
+        ("waiting", row.waiting.clone().unwrap_or_default()),
         ("error", row.error.clone().unwrap_or_default()),
     ];
     pairs.retain(|(_, value)| !value.is_empty());
+    pairs.extend(spec.variables.iter().map(|(name, value)| ("variable", one_line(&format!("{name}={value}")))));
+    pairs.extend(
+        spec.secret_variables.iter().map(|(name, secret)| ("variable", format!("{name} from secret {secret}"))),
+    );
     pairs.extend(row.drift.iter().map(|change| ("drift", one_line(change))));
     pairs.extend(row.warnings.iter().map(|warning| ("warning", one_line(warning))));
+    pairs.extend(row.notes.iter().map(|note| ("note", one_line(note))));
     table::pairs(&pairs)
 }
 

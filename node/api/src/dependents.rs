@@ -70,7 +70,7 @@ fn of_secret(view: View<'_>, name: &str) -> Dependents {
     let mut found = view.secret_dependents(name);
     for source in view.settings_in::<Source>(view.current_namespace()) {
         let spec = &source.value.spec;
-        if spec.secret.iter().chain(&spec.webhook_secret).any(|secret| secret == name) {
+        if spec.secrets().into_iter().any(|(_, secret)| secret == name) {
             found.dependents.push(Dependent::named(format!("source {}", source.name)));
         }
     }

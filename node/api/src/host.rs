@@ -9,16 +9,18 @@ use futures::future::BoxFuture;
 use rialto_node_backups::restic::{Restic, Saved};
 use rialto_node_backups::snapshots::Progress;
 use rialto_node_executor::Usage;
-use rialto_node_workers::sources::Fetched;
+use rialto_node_workers::sources::{Fetched, Prepared};
 use rialto_node_workers::{Answer, Host};
-use rialto_operations::sources::Refusal;
+use rialto_operations::followed_images::Lookup;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::system_task::SystemKind;
 use rialto_protocol::view::{ClaimAt, RecoveryTurn};
+use tokio::sync::watch::Sender;
 
 use crate::app_backups::drill;
+use crate::apps::followed_images;
 use crate::cluster::scheduled_backups::contents;
 use crate::machine_pools::runnable;
 use crate::sources::deploy;
@@ -66,13 +68,27 @@ impl Host for Api {
         })
     }
 
-    fn deploy_commit<'a>(
+    fn prepare_commit(
+        self: Arc<Self>,
+        author: String,
+        fetched: Fetched,
+        builds: Sender<String>,
+    ) -> BoxFuture<'static, Prepared> {
+        Box::pin(deploy::prepare(self, author, fetched, builds))
+    }
+
+    fn look_up_images<'a>(self: Arc<Self>, namespace: &'a str, app: &'a str, spec: AppSpec) -> Answer<'a, Lookup> {
+        Box::pin(followed_images::look_up(self, namespace, app, spec))
+    }
+
+    fn deploy_images<'a>(
         self: Arc<Self>,
         namespace: &'a str,
-        author: &'a str,
-        fetched: Fetched,
-    ) -> BoxFuture<'a, Result<Vec<String>, Refusal>> {
-        Box::pin(async move { deploy::deploy(&self, namespace, author, fetched).await })
+        app: &'a str,
+        spec: AppSpec,
+        services: Vec<String>,
+    ) -> Answer<'a, ()> {
+        Box::pin(followed_images::deploy(self, namespace, app, spec, services))
     }
 
     fn roll_back<'a>(

@@ -31,6 +31,7 @@
 //! | `confined_runs` | Lookups of the single runs that only other peers hold |
 //! | `compose` | Plans and deploys of uploaded Compose files |
 //! | `sources` | Apps that follow a Git repository |
+//! | `builds` | Builds of images in the cluster |
 //! | `routing` | The routes of apps, their settings and their certificates |
 //! | `frameworks` | Frameworks, their groups, named tasks and events |
 //! | `tasks` | Task listings, logs, sessions and resource usage |
@@ -62,6 +63,7 @@ mod app_backups;
 mod apps;
 mod audit;
 pub mod backup;
+mod builds;
 pub mod certificates;
 mod cluster;
 mod compose;

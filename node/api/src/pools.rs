@@ -18,6 +18,8 @@ pub struct Pools {
     pub uploads: Pool,
     /// Image imports. Each blocks a thread for as long as its client takes.
     pub imports: Pool,
+    /// The builds of clients that run or wait.
+    pub builds: Pool,
     /// Histories that are loaded to show a revision.
     pub histories: Pool,
     /// Scans of a volume's size.
@@ -37,6 +39,7 @@ impl Default for Pools {
             reads: Pool::new(32),
             uploads: Pool::new(4),
             imports: Pool::new(4),
+            builds: Pool::new(16),
             histories: Pool::new(1),
             scans: Pool::new(2),
             searches: Pool::new(2),

@@ -92,6 +92,7 @@ workers! {
 
     // The users of system tasks, in `node/workers`.
     Sources "sources" "deploys apps from Git repositories",
+    FollowedImages "followed-images" "rolls out the new digests of the tags that services follow",
     MachinePools "machine-pools" "creates and deletes the machines of pools",
     VolumeBackups "volume-backups" "starts the scheduled backups of this machine's volumes",
     Drills "drills" "starts scheduled drills, and removes the copies of interrupted ones",

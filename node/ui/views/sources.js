@@ -11,11 +11,23 @@ import { table } from "../core/table.js";
 import { action, badge, button, card, copyable, facts, link, pageHeader } from "../core/widgets.js";
 
 /** @type {Record<string, Parameters<typeof badge>[1]>} */
-const TONES = { fetching: "info", deploying: "info", synced: "ok", drifted: "warn", failed: "bad" };
+const TONES = { fetching: "info", deploying: "info", synced: "ok", drifted: "warn", paused: "warn", failed: "bad" };
 
 /** @param {Api.Commit | null | undefined} commit */
 function commitOf(commit) {
   return commit && h("span", null, h("code", null, commit.id.slice(0, 12)), ` ${commit.subject}`);
+}
+
+/** @param {Api.SourceSpec} spec */
+function followed({ commit, tag, branch }) {
+  if (commit) return `(commit ${commit.slice(0, 12)})`;
+  return tag ? `(tag ${tag})` : branch;
+}
+
+/** @param {Api.SourceSpec} spec */
+async function togglePause(spec) {
+  await api.put(path`/v1/sources/${spec.name ?? ""}`, { ...spec, paused: !spec.paused });
+  return `${spec.paused ? "Resumed" : "Paused"} the source ${spec.name}`;
 }
 
 /** @param {string[]} texts */
@@ -82,18 +94,20 @@ function remove(name) {
 }
 
 /** @param {Api.SourceRow} row */
-function details({ spec, commit, head, machine, webhook, warnings }) {
+function details({ spec, commit, head, machine, webhook, warnings, notes }) {
   dialog(
     `Source ${spec.name}`,
     facts([
       ["Repository", spec.repo],
-      ["Branch", spec.branch],
+      ["Branch", followed(spec)],
       ["Directory", spec.path],
       ["Commit", commitOf(commit)],
       ["Latest commit", head?.id !== commit?.id && commitOf(head)],
       ["Polled", `every ${duration(spec.interval_ms ?? 0)} by ${machine}`],
       ["Webhook path", webhook && copyable(webhook)],
+      ["Variables", lines(Object.keys({ ...spec.variables, ...spec.secret_variables }))],
       ["Warnings", lines(warnings)],
+      ["Notes", lines(notes ?? [])],
     ]),
   );
 }
@@ -106,6 +120,7 @@ export function sources({ root, signal }) {
       button("Details", () => details(row), { small: true }),
       can("deployer") && [
         action("Sync", () => sync(name), { small: true }),
+        action(row.spec.paused ? "Resume" : "Pause", () => togglePause(row.spec), { small: true }),
         action("Change", () => edit(row.spec), { small: true }),
         action("", () => remove(name), { small: true, icon: "trash", title: `Remove ${name}` }),
       ],
@@ -119,8 +134,9 @@ export function sources({ root, signal }) {
       { title: "App", cell: ({ spec }) => link(path`/apps/${spec.name ?? ""}`, h("b", null, spec.name)) },
       { title: "State", sort: (row) => row.state, cell: (row) => badge(row.state, TONES[row.state]) },
       { title: "Commit", cell: (row) => commitOf(row.commit) },
-      { title: "Branch", class: "wide", cell: (row) => row.spec.branch },
-      { title: "Error or drift", cell: (row) => lines(row.error ? [row.error, ...row.drift] : row.drift) },
+      { title: "Branch", class: "wide", cell: (row) => followed(row.spec) },
+      { title: "Build", cell: ({ build }) => build && link(path`/apps/${build}/logs`, build) },
+      { title: "Error or drift", cell: (row) => lines([row.waiting ?? [], row.error ?? [], row.drift].flat()) },
       { title: "", class: "actions", cell: actions },
     ],
   });

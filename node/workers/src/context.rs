@@ -12,17 +12,18 @@ use rialto_node_driver::handle::Handle;
 use rialto_node_executor::Usage;
 use rialto_node_proxy::client::Proxy;
 use rialto_node_runner::{Failure, OrClosed};
-use rialto_operations::sources::Refusal;
+use rialto_operations::followed_images::Lookup;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::view::{ClaimAt, RecoveryTurn, View};
+use tokio::sync::watch::Sender;
 use tokio_util::sync::CancellationToken;
 
 use crate::audit::Audit;
 use crate::http::error::Problem;
 use crate::http::forward::{Duplex, Peers};
 use crate::ports::{Events, Inviter, SecretStore, Voters};
-use crate::sources::{Fetched, Followers};
+use crate::sources::{Fetched, Followers, Prepared};
 use crate::system_task::Slots;
 use crate::volume_backups::job::Jobs;
 use crate::{drills, forwarding, traffic, usage};
@@ -92,13 +93,26 @@ pub trait Host: Send + Sync + 'static {
     /// Resolves a provider's image as a run does. Refuses an app that the namespace or all machines forbid.
     fn resolve_provider<'a>(self: Arc<Self>, namespace: &'a str, app: &'a str, spec: AppSpec) -> Answer<'a, AppSpec>;
 
-    /// Deploys a commit like an upload, with the rights of a deployer. Returns the warnings.
-    fn deploy_commit<'a>(
+    /// Reads a commit like an upload and builds its images, with the rights of a deployer. `builds` gets the app of each
+    /// build.
+    fn prepare_commit(
+        self: Arc<Self>,
+        author: String,
+        fetched: Fetched,
+        builds: Sender<String>,
+    ) -> BoxFuture<'static, Prepared>;
+
+    /// Resolves the tags of some of an app's services again.
+    fn look_up_images<'a>(self: Arc<Self>, namespace: &'a str, app: &'a str, spec: AppSpec) -> Answer<'a, Lookup>;
+
+    /// Deploys the services whose digests a follower has changed.
+    fn deploy_images<'a>(
         self: Arc<Self>,
         namespace: &'a str,
-        author: &'a str,
-        fetched: Fetched,
-    ) -> BoxFuture<'a, Result<Vec<String>, Refusal>>;
+        app: &'a str,
+        spec: AppSpec,
+        services: Vec<String>,
+    ) -> Answer<'a, ()>;
 
     /// Restores an earlier revision of a source's app, with the same rights.
     fn roll_back<'a>(

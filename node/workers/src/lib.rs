@@ -15,6 +15,8 @@
 //! | `system_task` | The tasks in which `git`, restic and the providers of pools run |
 //! | `scoped`, `session_client` | Access to one namespace, and to a session with a task |
 //! | `sources` | Apps that follow a Git repository |
+//! | `followed_images` | Services that follow the tag of their image |
+//! | `builds`, `program` | The task of a build, and the streams of a program in such a task |
 //! | `machine_pools` | The jobs of the pools' controllers |
 //! | `volume_backups` | Backups of volumes to restic repositories, and their schedules |
 //! | `drills` | The schedules of drills, and the removal of their copies |
@@ -23,9 +25,11 @@
 //! | `outbound` | The guard for connections to the addresses that users name |
 
 pub mod audit;
+pub mod builds;
 pub mod cluster;
 mod context;
 pub mod drills;
+mod followed_images;
 pub mod forecast;
 pub mod forwarding;
 pub mod http;
@@ -33,6 +37,7 @@ pub mod machine_pools;
 pub mod notify;
 pub mod outbound;
 pub mod ports;
+pub mod program;
 mod scoped;
 pub mod session_client;
 pub mod sources;
@@ -69,6 +74,7 @@ pub fn start(context: &Arc<Context>, enabled: Enabled) {
         upgrade::agent::start(context);
         forwarding::start(context);
         sources::start(context);
+        followed_images::start(context);
         forecast::worker::start(context);
         drills::start(context);
     }

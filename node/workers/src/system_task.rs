@@ -100,6 +100,15 @@ impl SystemTask {
         let deploy =
             Request::Deploy { change: new_change(), author: kind.author().into(), app: self.app.clone(), spec };
         request(&self.scoped, kind, deploy).await?;
+        self.started(machine, limit).await
+    }
+
+    /// Waits for the start of an app that is deployed.
+    pub async fn started(
+        &mut self,
+        machine: Option<&str>,
+        limit: Duration,
+    ) -> Result<Result<PeerId, NotStarted>, Problem> {
         let decided = wait(&self.scoped, &self.app, |all| is_decided(all.iter().map(stage)));
         let claims = timeout(limit, decided).await.ok().transpose()?;
         if let Some(running) = claims.iter().flatten().find(|claim| is_running(claim)) {
@@ -169,7 +178,11 @@ impl Drop for SystemTask {
                 }
                 wait(&scoped, &app, |claims| claims.iter().all(|claim| !claim.reachable || has_ended(&claim.row))).await
             };
-            let _ = timeout(END_TIMEOUT, ended).await;
+            let claims = timeout(END_TIMEOUT, ended).await.ok().and_then(Result::ok);
+            // Only a finished run expires by itself.
+            if kind == SystemKind::Build && claims.is_none_or(|all| !all.iter().all(|claim| has_ended(&claim.row))) {
+                remove(&scoped, kind, &app).await;
+            }
             drop(held);
         });
     }

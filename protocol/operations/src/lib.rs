@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`audit`] | The entries of the audit log |
 //! | [`findings`] | The one list of what is wrong or unsafe, and the override file that cures an app |
+//! | [`followed_images`] | Services that follow the tag of their image |
 //! | [`forecast`] | The standing forecast |
 //! | [`forwarding`] | The receivers of logs |
 //! | [`gathered`] | Responses that name the machines that did not answer |
@@ -13,9 +14,11 @@
 //! | [`sign_in`] | Identity providers and their rules |
 //! | [`sources`] | Apps that follow a Git repository |
 //! | [`upgrade`] | The upgrade of one machine at a time |
+//! | [`verdict`] | Whether a deploy has succeeded |
 
 pub mod audit;
 pub mod findings;
+pub mod followed_images;
 pub mod forecast;
 pub mod gathered;
 pub mod notify;
@@ -23,5 +26,6 @@ pub mod outbound;
 pub mod sign_in;
 pub mod sources;
 pub mod upgrade;
+pub mod verdict;
 
 pub use rialto_data::{forwarding, logs};

@@ -9,6 +9,7 @@ mod backups;
 pub mod certificates;
 mod daemons;
 mod drills;
+pub mod followed_images;
 pub mod images;
 pub mod notifications;
 pub mod runs;
@@ -66,6 +67,8 @@ pub enum DutyBug {
     FakeCopies,
     /// The lookups of confined runs never reach their holders.
     DropLookups,
+    /// A follower of an image does not deploy the digest that it has found.
+    SkipNewDigests,
     /// A bug in the brain's confinement.
     Confinement(ConfinementBug),
 }
@@ -125,6 +128,7 @@ impl Duties {
             Box::new(backups::Backups::new(seed, clocks_agree, bug)),
             Box::new(images::Images::new(bug)),
             Box::new(drills::Drills::new(seed, clocks_agree, bug)),
+            Box::new(followed_images::FollowedImages::new(NAMESPACE, bug)),
         ];
         let confines = rng.chance(0.5);
         if confines {

@@ -1,7 +1,8 @@
 //! The daemons' followers of one source, and its repository.
 
 use rialto_operations::sources::{
-    Action, Commit, Duties, Follower, Outcome, Refusal, RowDraft, Source, SourceRow, SourceState, Status,
+    Action, Applied, Commit, Duties, Follower, Outcome, Refusal, RowDraft, Source, SourceRow, SourceState, Status,
+    fingerprint,
 };
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::{ClientRequest, Request};
@@ -20,6 +21,7 @@ use crate::{SimRng, World};
 pub const APP: &str = "shop";
 /// The tasks are small, so that the other apps still fit.
 const TASK_MILLIS: u64 = 5;
+const BUILD_MS: u64 = 60_000;
 
 /// What a commit does.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -34,6 +36,13 @@ pub enum Content {
     Invalid,
     /// The cluster refuses it.
     Refused,
+    /// It has the app of the commit before it.
+    Unrelated,
+    /// It adds a job that fails after the app is up.
+    FailsSlowJob,
+    /// Its build takes a minute.
+    BuildsSlowly,
+    MissingImage,
 }
 
 /// A daemon's follower, and the action that it waits for.
@@ -42,6 +51,8 @@ struct Worker {
     busy_until: u64,
     outcome: Option<Outcome>,
     fetched: usize,
+    /// When the background work for that commit ends.
+    prepared_at: Option<u64>,
 }
 
 /// The driver of a source.
@@ -82,6 +93,11 @@ impl Sources {
         self.commits.len() - 1
     }
 
+    /// The commit that has brought the app of `commit`.
+    fn origin(&self, commit: usize) -> usize {
+        self.commits[..=commit].iter().rposition(|content| *content != Content::Unrelated).unwrap_or(0)
+    }
+
     pub fn attempts_at(&self, commit: usize) -> usize {
         self.attempts.iter().filter(|one| **one == commit).count()
     }
@@ -109,7 +125,7 @@ impl Sources {
             let mut worker = self.workers.of(world, at).take();
             if worker.is_none() && !duties.followed.is_empty() {
                 let follower = Follower::new(me, self.namespace, APP);
-                worker = Some(Worker { follower, busy_until: 0, outcome: None, fetched: 0 });
+                worker = Some(Worker { follower, busy_until: 0, outcome: None, fetched: 0, prepared_at: None });
             }
             *self.workers.of(world, at) = worker.and_then(|worker| self.follow(world, at, worker));
         }
@@ -124,12 +140,22 @@ impl Sources {
         match worker.follower.step(look(world, at)?, now, worker.outcome.take()) {
             Action::Poll { known, .. } => {
                 worker.fetched = self.head();
+                worker.prepared_at = None;
                 let head = Commit::new(commit_id(worker.fetched), "");
                 worker.outcome = Some(Outcome::Polled(Ok(Some(head).filter(|head| Some(&head.id) != known.as_ref()))));
                 worker.busy_until = now + self.rng.below(2_000);
             }
+            Action::Deploy { .. } if worker.prepared_at.is_none() => {
+                worker.prepared_at =
+                    Some(now + if self.commits[worker.fetched] == Content::BuildsSlowly { BUILD_MS } else { 0 });
+                worker.outcome = Some(Outcome::Preparing);
+            }
+            Action::Wait(_) if worker.follower.is_preparing() => {
+                worker.outcome = (worker.prepared_at <= Some(now)).then_some(Outcome::Prepared);
+            }
             Action::Deploy { author } => {
-                worker.outcome = Some(Outcome::Deployed(self.deploy(world, at, worker.fetched, author)));
+                let result = self.deploy(world, at, &worker, author);
+                worker.outcome = Some(result.map_or_else(|refusal| Outcome::Deployed(Err(refusal)), Outcome::Applied));
                 worker.busy_until = now + self.rng.between(200, 1_200);
             }
             Action::Restore { author, revision } => {
@@ -150,7 +176,13 @@ impl Sources {
         Some(worker)
     }
 
-    fn deploy(&mut self, world: &mut World, at: usize, commit: usize, author: String) -> Result<Vec<String>, Refusal> {
+    fn deploy(&mut self, world: &mut World, at: usize, worker: &Worker, author: String) -> Result<Applied, Refusal> {
+        let commit = self.origin(worker.fetched);
+        let mut applied = Applied::default();
+        applied.fingerprint = Some(fingerprint(&self.spec(commit), &[]));
+        if applied.fingerprint == worker.follower.previous().fingerprint {
+            return Ok(applied);
+        }
         performs(world, at, SOURCES, &format!("deploys commit {commit} ({:?})", self.commits[commit]));
         if self.deployed(world, at) > Some(commit) {
             world.promises.broken(SOURCES, world.now_ms(), format!("m{at} goes back to commit {commit}"));
@@ -158,13 +190,14 @@ impl Sources {
         self.attempts.push(commit);
         match self.commits[commit] {
             Content::Invalid => return Err(Refusal::Files("unknown key".into())),
+            Content::MissingImage => return Err(Refusal::MissingImage("web:2 does not exist".into())),
             Content::Refused => return Err(Refusal::Cluster("no such image".into())),
             _ => {}
         }
         let spec =
             self.spec(if self.bug == Some(DutyBug::DeployStaleFiles) { commit.saturating_sub(1) } else { commit });
         self.change(world, at, author, |change, author| Request::Deploy { change, author, app: APP.into(), spec });
-        Ok(Vec::new())
+        Ok(applied)
     }
 
     fn change(
@@ -191,8 +224,10 @@ impl Sources {
         web.environment.insert("VERSION".into(), format!("{commit}{suffix}"));
         let reverting = Pace { failure_action: FailureAction::Rollback, ..Pace::default() };
         web.rollout.update = (content == Content::Reverts).then_some(reverting);
-        let job = ServiceSpec { command: vec!["false".into()], restart: Restart::No, ..service(1, TASK_MILLIS) };
-        let job = (content == Content::FailsJob).then(|| ("migrate".to_string(), job));
+        let command =
+            if content == Content::FailsJob { vec!["false".into()] } else { vec!["fail-after".into(), "20000".into()] };
+        let job = ServiceSpec { command, restart: Restart::No, ..service(1, TASK_MILLIS) };
+        let job = matches!(content, Content::FailsJob | Content::FailsSlowJob).then(|| ("migrate".to_string(), job));
         AppSpec { services: [("web".to_string(), web)].into_iter().chain(job).collect(), single_run: false }
     }
 }
@@ -222,6 +257,8 @@ impl Part for Sources {
             7 => self.commits.push(Content::Reverts),
             8 => self.commits.push(Content::FailsJob),
             9 => self.commits.push(Content::Invalid),
+            10 => self.commits.push(Content::Unrelated),
+            11 => self.commits.push(Content::BuildsSlowly),
             _ => {}
         }
     }
@@ -232,8 +269,8 @@ impl Part for Sources {
         for at in honest(world) {
             let row = self.row(world, at).ok_or_else(|| format!("m{at} has no source"))?;
             let deployed = self.deployed(world, at);
-            let is_decided =
-                row.state == SourceState::Failed || row.state == SourceState::Synced && deployed == Some(head);
+            let is_decided = row.state == SourceState::Failed
+                || row.state == SourceState::Synced && deployed == Some(self.origin(head));
             if !is_decided || row.head.as_ref().is_none_or(|commit| commit.id != commit_id(head)) {
                 return Err(format!("the branch is {:?}, but m{at} has commit {deployed:?}: {row:?}", self.commits));
             }

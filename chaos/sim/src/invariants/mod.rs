@@ -17,6 +17,7 @@
 //! [`STOP_ORDER`]. `copies` checks [`PRIMARY_ONLY`] and [`COPIES_KEPT`]. `floating` checks [`ONE_HOLDER`].
 //! `pools` checks [`POOL_MAX`], [`POOL_LEAKS`], [`POOL_OWN`] and [`POOL_VOLUMES`].
 //! `duties` checks [`NOTIFICATIONS`], [`SOURCES`], [`CERTIFICATES`], [`SCHEDULED_BACKUPS`], [`DRILLS`],
+//! [`FOLLOWED_IMAGES`],
 //! [`IMAGE_COPIES`] and [`CONFINED_RUNS`].
 //! [`history`] records the container runs on which several checks rely. [`confined`] finds the claims outside the ledger.
 
@@ -183,6 +184,8 @@ pub const CERTIFICATES: &str = "hosts-certified";
 pub const SCHEDULED_BACKUPS: &str = "backups-taken";
 /// Scheduled drills run once for each time, and every drill's copy is removed, also after a crash.
 pub const DRILLS: &str = "drills-cleaned-up";
+/// A service gets the digest of the tag that it follows, once if there is no fault, or the failure is reported.
+pub const FOLLOWED_IMAGES: &str = "images-followed";
 /// An imported image gets all its copies, and no more if there is no fault.
 pub const IMAGE_COPIES: &str = "images-copied";
 /// An acknowledged confined run ends, and a lookup finds its true outcome.

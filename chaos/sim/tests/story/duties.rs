@@ -7,7 +7,8 @@ use rialto_protocol::model::cluster_backup::{BackupChange, ClusterBackupPolicy};
 use rialto_protocol::model::protection::Retention;
 use rialto_sim::duties::{DutyBug, certificates, run_with};
 use rialto_sim::invariants::{
-    CAPACITY, CERTIFICATES, CONFINED_RUNS, DRILLS, IMAGE_COPIES, NOTIFICATIONS, SCHEDULED_BACKUPS, SOURCES,
+    CAPACITY, CERTIFICATES, CONFINED_RUNS, DRILLS, FOLLOWED_IMAGES, IMAGE_COPIES, NOTIFICATIONS, SCHEDULED_BACKUPS,
+    SOURCES,
 };
 use rialto_sim::routes::routed;
 use rialto_sim::test_cluster::TestCluster;
@@ -28,6 +29,7 @@ fn injected_bugs_are_detected() {
         (DutyBug::DropCertificates, 16, CERTIFICATES),
         (DutyBug::KeepInterruptedBackups, 18, SCHEDULED_BACKUPS),
         (DutyBug::LeaveDrillCopies, 16, DRILLS),
+        (DutyBug::SkipNewDigests, 16, FOLLOWED_IMAGES),
         (DutyBug::FakeCopies, 16, IMAGE_COPIES),
         (DutyBug::DropLookups, 115, CONFINED_RUNS),
         (DutyBug::Confinement(ConfinementBug::StoreNothing), 18, CAPACITY),

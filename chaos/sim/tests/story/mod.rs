@@ -17,6 +17,7 @@ mod failover;
 mod fair_share;
 mod finished;
 mod floating;
+mod followed_images;
 mod forecast_ties;
 mod foresee;
 mod frameworks;

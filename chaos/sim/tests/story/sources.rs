@@ -191,3 +191,46 @@ fn a_commit_is_deployed_again_if_a_concurrent_rollback_wins_the_merge() {
     };
     assert!((1..=8).any(is_undone), "the rollback never wins");
 }
+
+#[test]
+fn an_unrelated_commit_neither_deploys_nor_repeats_a_failure() {
+    let mut story = Story::new(4, Content::Good);
+    story.settle(SourceState::Synced, 0);
+    story.driver.commits.push(Content::Unrelated);
+    assert_eq!(story.settle(SourceState::Synced, 0).commit.unwrap().id, "000000000001");
+    for content in [Content::FailsSlowJob, Content::Unrelated] {
+        story.driver.commits.push(content);
+        assert!(story.settle(SourceState::Failed, 0).error.unwrap().contains("the job shop.migrate.1 failed"));
+    }
+    assert_eq!(story.driver.attempts, [0, 2]);
+    story.driver.set_source(&mut story.cluster.world, 0, 1);
+    story.settle(SourceState::Failed, 0);
+    assert_eq!(story.driver.attempts, [0, 2, 2], "a sync tries again");
+}
+
+#[test]
+fn a_failed_release_is_undone_while_the_next_commit_builds() {
+    let mut story = Story::new(5, Content::Good);
+    story.settle(SourceState::Synced, 0);
+    for (content, deployed, ms) in [(Content::FailsSlowJob, 1, 10_000), (Content::BuildsSlowly, 0, 30_000)] {
+        story.driver.commits.push(content);
+        story.run(ms);
+        assert_eq!(story.deployed(0), Some(deployed));
+    }
+    story.settle(SourceState::Synced, 2);
+}
+
+#[test]
+fn a_missing_image_is_a_failure_only_after_half_an_hour() {
+    let mut story = Story::new(6, Content::MissingImage);
+    story.run(1_790_000);
+    let row = story.row().unwrap();
+    assert_eq!(
+        (row.state, row.error, row.waiting.unwrap().as_str()),
+        (SourceState::Deploying, None, "web:2 does not exist")
+    );
+    story.run(25_000);
+    assert_eq!(failures(&story.cluster.view(1)).len(), 1);
+    story.driver.commits[0] = Content::Good;
+    story.settle(SourceState::Synced, 0);
+}

@@ -1,18 +1,21 @@
 //! Builds the images of services that have `build`, and imports them.
 //!
-//! A built image is named `REPOSITORY:build-ID`. Changed sources therefore give a new revision, and a rollback still
-//! finds the earlier image. `builder` runs docker, podman or buildah, and `dialect` knows how they differ.
+//! `builder` runs docker, podman or buildah, and `dialect` knows how they differ. `cluster` has the cluster build
+//! instead, and `context` packs the files for that.
 
 mod builder;
+mod cluster;
+mod context;
 mod dialect;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
+pub use rialto_builds::services::name_images;
+use rialto_builds::services::{self, built_name, earlier_build, in_order, is_required, is_same};
 use rialto_client::Client;
 use rialto_protocol::compose::build::{Build, is_remote};
-use rialto_protocol::model::images::{BUILD_ID_DIGITS, BUILD_TAG};
-use rialto_protocol::model::{AppSpec, PullPolicy};
+use rialto_protocol::model::AppSpec;
 
 use super::file::LoadedApp;
 use super::paths::locate;
@@ -43,21 +46,11 @@ pub struct Built {
     pub notes: Vec<String>,
 }
 
-/// Names the images of the services that have only `build`, as Compose does.
-pub fn name_images(app: &str, spec: &mut AppSpec, builds: &BTreeMap<String, Build>) {
-    for (name, service) in &mut spec.services {
-        if builds.get(name).is_some_and(|build| build.image.is_none()) {
-            service.image = format!("{app}-{name}").to_ascii_lowercase();
-            service.pull = PullPolicy::Never;
-        }
-    }
-}
-
 /// Describes the builds for a plan, which runs none. Services keep the built images of the `deployed` spec.
 pub fn describe(loaded: &mut LoadedApp, deployed: Option<&AppSpec>) -> Vec<String> {
     let mut notes = Vec::new();
     for (service, build) in loaded.builds.clone() {
-        let earlier = earlier_build(loaded, deployed, &service);
+        let earlier = earlier_build(&loaded.spec, deployed, &service);
         let context = one_line(&build.context);
         notes.push(match earlier.is_some() || is_required(&build) {
             true => format!("a deploy builds {service} from {context}, and restarts it if the image changes"),
@@ -71,12 +64,12 @@ pub fn describe(loaded: &mut LoadedApp, deployed: Option<&AppSpec>) -> Vec<Strin
 /// Drops the builds of all but these services. A service that only names such an image keeps the `deployed` build.
 pub fn keep_only(loaded: &mut LoadedApp, deployed: Option<&AppSpec>, services: &[String]) {
     for other in loaded.builds.keys().filter(|name| !services.contains(name)).cloned().collect::<Vec<_>>() {
-        earlier_build(loaded, deployed, &other).into_iter().for_each(|image| use_image(loaded, &other, &image));
+        earlier_build(&loaded.spec, deployed, &other).into_iter().for_each(|image| use_image(loaded, &other, &image));
     }
     loaded.builds.retain(|name, _| services.contains(name));
 }
 
-/// Builds the selected images and puts their names into the spec. It changes nothing in the cluster.
+/// Builds the selected images and puts their names into the spec. It changes no app.
 pub async fn run(
     client: &Client,
     loaded: &mut LoadedApp,
@@ -90,8 +83,9 @@ pub async fn run(
     let deployed = super::deployed_spec(client, &loaded.app).await?;
     built.architecture = client.version().await?["architecture"].as_str().map(String::from);
     let mut done: Vec<(Build, LocalImage)> = Vec::new();
-    for (service, build) in loaded.builds.clone() {
-        let earlier = earlier_build(loaded, deployed.as_ref(), &service);
+    let mut cluster = cluster::Cluster::new(client, deadline);
+    for (service, build) in in_order(&loaded.spec, &loaded.builds) {
+        let earlier = earlier_build(&loaded.spec, deployed.as_ref(), &service);
         if which == Selection::None {
             match earlier {
                 Some(image) => use_image(loaded, &service, &image),
@@ -108,10 +102,21 @@ pub async fn run(
         if !(is_required || (is_fallback && !is_available(client, loaded, deployed.as_ref(), &service).await?)) {
             continue;
         }
-        let builder = match built.builder.take().map_or_else(|| deadline.excluding(Builder::find), Ok) {
+        let mut found = built.builder.take().map_or_else(|| deadline.excluding(Builder::find), Ok);
+        if let Some(failure) = found.as_mut().err().filter(|_| builder::may_use_cluster()) {
+            match cluster.build(loaded, &service, &build, earlier).await {
+                Ok(image) => {
+                    use_image(loaded, &service, &image);
+                    continue;
+                }
+                Err(own) if builder::is_cluster_selected() || cluster.has_started => *failure = own,
+                Err(own) => failure.message += &format!("; the cluster cannot build either: {}", own.message),
+            }
+        }
+        let builder = match found {
             Ok(builder) => built.builder.insert(builder),
             // The image may still be pulled or imported later.
-            Err(failure) if is_fallback => {
+            Err(failure) if is_fallback && !builder::is_cluster_selected() => {
                 built.notes.push(format!("{service} is not built: {}", failure.message));
                 continue;
             }
@@ -125,8 +130,7 @@ pub async fn run(
             Some((_, local)) => local.clone(),
             None => deadline.excluding(|| builder.build(&service, &build, &loaded.dir, &named, peer))?,
         };
-        let id: String = local.id.chars().take(BUILD_ID_DIGITS).collect();
-        let image = format!("{}{BUILD_TAG}{id}", repository(&named));
+        let image = built_name(&named, &local.id);
         use_image(loaded, &service, &image);
         built.images.insert(image, local.clone());
         done.push((build, local));
@@ -164,10 +168,6 @@ impl Built {
     }
 }
 
-fn is_required(build: &Build) -> bool {
-    build.image.is_none() || build.is_forced
-}
-
 /// Whether a build could run. Published Compose files often keep `build` although they come without the sources.
 fn has_dockerfile(dir: &Path, build: &Build) -> bool {
     let names = build.dockerfile.as_deref().map_or(vec!["Dockerfile", "Containerfile"], |name| vec![name]);
@@ -191,28 +191,6 @@ async fn is_available(
     Ok(image == "host" || is_pinned || is_held || resolved.digests.contains_key(name))
 }
 
-/// The image that an earlier deploy built for a service.
-fn earlier_build(loaded: &LoadedApp, deployed: Option<&AppSpec>, service: &str) -> Option<String> {
-    let (now, before) = (&loaded.spec.services.get(service)?.image, &deployed?.services.get(service)?.image);
-    before.strip_prefix(repository(now))?.starts_with(BUILD_TAG).then(|| before.clone())
-}
-
-/// Gives a built image to its service, and to the services without `build` that name the same image.
 fn use_image(loaded: &mut LoadedApp, service: &str, image: &str) {
-    let Some(named) = loaded.spec.services.get(service).map(|service| service.image.clone()) else { return };
-    for (name, spec) in &mut loaded.spec.services {
-        if name == service || (is_same(&spec.image, &named) && !loaded.builds.contains_key(name)) {
-            (spec.image, spec.pull) = (image.into(), PullPolicy::Never);
-        }
-    }
-}
-
-fn is_same(one: &str, other: &str) -> bool {
-    one.strip_suffix(":latest").unwrap_or(one) == other.strip_suffix(":latest").unwrap_or(other)
-}
-
-/// An image name without its tag and digest.
-fn repository(image: &str) -> &str {
-    let image = image.split_once('@').map_or(image, |(name, _)| name);
-    image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(image, |(repository, _)| repository)
+    services::use_image(&mut loaded.spec, &loaded.builds, service, image);
 }

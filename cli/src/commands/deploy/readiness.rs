@@ -7,40 +7,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use rialto_operations::verdict::Rules;
 use rialto_protocol::api::{TaskRow, has_ended};
-use rialto_protocol::model::{AppSpec, Condition, Restart, ServiceSpec};
-use rialto_protocol::steward::array;
+use rialto_protocol::model::AppSpec;
 
 use super::progress::is_up;
 use crate::commands::ps::state;
 
 /// A program that cannot run usually exits within this time.
 const SETTLED: Duration = Duration::from_secs(1);
-/// A task that has exited this many times is in a crash loop.
-const CRASHES: usize = 3;
-/// The same for a job with unlimited retries. It often retries on purpose, until another service has started.
-const JOB_CRASHES: usize = 8;
 
 /// Tracks the readiness of a deploy's tasks.
 pub struct Readiness {
-    /// The long-running services.
-    lasting: BTreeSet<String>,
-    /// The jobs without a schedule.
-    jobs: BTreeMap<String, Job>,
+    rules: Rules,
     /// The claims that existed before the change.
     before: BTreeSet<String>,
     /// The claims and the [`attempt`]s that had ended before the change.
     ended_before: BTreeSet<String>,
     /// When each running claim was first seen.
     seen: BTreeMap<String, Instant>,
-}
-
-/// The treatment of a job's failures.
-struct Job {
-    /// Whether its first failure is final.
-    runs_once: bool,
-    /// Whether it is retried without a limit, and no service waits for its success.
-    may_loop: bool,
 }
 
 /// A task in a crash loop.
@@ -64,25 +49,7 @@ impl fmt::Display for Crash {
 
 impl Readiness {
     pub fn new(spec: &AppSpec) -> Self {
-        let lasting = spec.services.iter().filter(|(_, service)| !service.is_batch()).map(|(name, _)| name.clone());
-        let dependencies = spec.services.values().flat_map(|service| &service.depends_on);
-        let awaited = dependencies.filter(|(_, condition)| **condition == Condition::ServiceCompletedSuccessfully);
-        let awaited: BTreeSet<&String> = awaited.map(|(name, _)| name).collect();
-        let job = |(name, service): (&String, &ServiceSpec)| {
-            // Only its steward can tell whether a failure in a gang that restarts together is final.
-            let is_judged = service.restart == Restart::No && service.container.options().restart_together;
-            let has_limit = service.batch.retries.is_some() || is_judged;
-            let runs_once = service.restart == Restart::No && !has_limit;
-            (name.clone(), Job { runs_once, may_loop: !runs_once && !has_limit && !awaited.contains(name) })
-        };
-        let jobs = spec.services.iter().filter(|(_, service)| service.is_batch() && service.schedule.is_none());
-        Self {
-            lasting: lasting.collect(),
-            jobs: jobs.map(job).collect(),
-            before: BTreeSet::new(),
-            ended_before: BTreeSet::new(),
-            seen: BTreeMap::new(),
-        }
+        Self { rules: Rules::new(spec), before: BTreeSet::new(), ended_before: BTreeSet::new(), seen: BTreeMap::new() }
     }
 
     /// Ignores the claims that existed before the change.
@@ -102,17 +69,8 @@ impl Readiness {
         has_ended(row) && row.exit_code != Some(0) && (row.outdated || self.is_old(row))
     }
 
-    /// Returns whether this is the last attempt of a job's task, and has failed.
     pub fn is_failed_job(&self, row: &TaskRow) -> bool {
-        let Some(job) = self.job_of(row) else { return false };
-        // The steward may repeat a task that its machine has interrupted.
-        let is_own_fault = row.state == "exited" || row.state == "failed" && row.started_at.is_none();
-        !row.outdated && row.exit_code != Some(0) && (row.done || job.runs_once && is_own_fault)
-    }
-
-    /// The job of a task. A dispatched run is not part of a deploy.
-    fn job_of(&self, row: &TaskRow) -> Option<&Job> {
-        self.jobs.get(&row.service).filter(|_| array::parts(&row.slot).0.is_none())
+        self.rules.is_failed_job(row)
     }
 
     /// Returns the time until the new tasks have run for [`SETTLED`], or `None` if they have.
@@ -127,9 +85,9 @@ impl Readiness {
             let claim = row.claim.clone().unwrap_or_default();
             let since = self.seen.get(&claim).copied().unwrap_or(now);
             seen.insert(claim, since);
-            if self.lasting.contains(&row.service) {
+            if self.rules.is_lasting(row) {
                 lasting = lasting.max(Some(since));
-            } else if self.job_of(row).is_some() && !succeeded.contains(&row.service) {
+            } else if self.rules.is_job(row) && !succeeded.contains(&row.service) {
                 let first = jobs.entry(&row.service).or_insert(since);
                 *first = since.min(*first);
             }
@@ -149,26 +107,13 @@ impl Readiness {
 
     /// Returns the first task that is in a crash loop.
     pub fn crash(&self, rows: &[TaskRow]) -> Option<Crash> {
-        let mut ended: BTreeMap<&str, Vec<&TaskRow>> = BTreeMap::new();
-        let limit = |row: &TaskRow| match self.job_of(row) {
-            Some(job) => (job.may_loop && row.exit_code != Some(0)).then_some(JOB_CRASHES),
-            None => self.lasting.contains(&row.service).then_some(CRASHES),
-        };
-        // A job that has succeeded at last is not in a loop.
-        let is_success = |row: &&TaskRow| self.job_of(row).is_some() && row.exit_code == Some(0) && !self.is_old(row);
-        let succeeded: BTreeSet<&String> = rows.iter().filter(is_success).map(|row| &row.task).collect();
-        for row in rows.iter().filter(|row| limit(row).is_some() && !row.outdated && !succeeded.contains(&row.task)) {
-            let is_new = row.claim.as_ref().is_none_or(|claim| !self.before.contains(claim));
-            if is_new && matches!(row.state.as_str(), "exited" | "failed") {
-                ended.entry(&row.task).or_default().push(row);
-            }
-        }
-        let (task, rows) =
-            ended.into_iter().find(|(_, rows)| limit(rows[0]).is_some_and(|limit| rows.len() >= limit))?;
+        let is_new = |row: &TaskRow| row.claim.as_ref().is_none_or(|claim| !self.before.contains(claim));
+        let is_success = |row: &TaskRow| self.rules.is_job(row) && row.exit_code == Some(0) && !self.is_old(row);
+        let rows = self.rules.crash_loop(rows.iter().filter(|row| is_new(row) || is_success(row)))?;
         let last = rows.iter().max_by_key(|row| row.attempt)?;
         let why = last.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         let succeeds = rows.iter().all(|row| row.exit_code == Some(0));
-        Some(Crash { task: task.into(), times: rows.len(), state: format!("{}{why}", state(last)), succeeds })
+        Some(Crash { task: last.task.clone(), times: rows.len(), state: format!("{}{why}", state(last)), succeeds })
     }
 }
 
@@ -179,6 +124,9 @@ fn attempt(row: &TaskRow) -> String {
 
 #[cfg(test)]
 mod tests {
+    use rialto_operations::verdict::JOB_CRASHES;
+    use rialto_protocol::model::{Restart, ServiceSpec};
+
     use super::*;
 
     fn row(claim: &str, state: &str) -> TaskRow {

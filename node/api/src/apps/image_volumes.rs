@@ -24,6 +24,12 @@ impl Shared {
     /// A note for each service that gets an anonymous volume from its image, or loses one that it has. It covers the
     /// images that a machine has, because a registry would count a request for the configuration as a pull.
     pub async fn image_volume_notes(&self, app: &str, spec: &AppSpec) -> Vec<String> {
+        let (losses, others) = self.image_volume_effects(app, spec).await;
+        [losses, others].concat()
+    }
+
+    /// Those notes that are about a loss of data, and the others.
+    pub async fn image_volume_effects(&self, app: &str, spec: &AppSpec) -> (Vec<String>, Vec<String>) {
         let app = app.to_string();
         let deployed = self.read(move |view| view.app_spec(&app)).await.ok().flatten().unwrap_or_default();
         let services = spec.services.values().chain(deployed.services.values());
@@ -35,6 +41,7 @@ impl Shared {
             lookups.buffer_unordered(CONCURRENT_LOOKUPS_MAX).take_until(sleep(self.handle.exchange_time(TIMEOUT)));
         let declared: BTreeMap<String, Option<Vec<String>>> = found.collect().await;
         let paths_of = |service: &ServiceSpec| declared.get(&service.image).and_then(Option::as_deref);
+        let mut losses = Vec::new();
         let mut notes = Vec::new();
         for (name, service) in &spec.services {
             if let Some(old) = deployed.services.get(name)
@@ -42,11 +49,11 @@ impl Shared {
             {
                 // A new image that no machine has yet probably declares the same paths.
                 let paths = paths_of(service).unwrap_or(old_paths);
-                notes.extend(image_data_notes(name, (old, old_paths), (service, paths)));
+                losses.extend(image_data_notes(name, (old, old_paths), (service, paths)));
             }
             notes.extend(paths_of(service).and_then(|paths| image_volume_note(name, service, paths)));
         }
-        notes
+        (losses, notes)
     }
 }
 

@@ -12,6 +12,7 @@ pub mod admission;
 mod architectures;
 pub mod events;
 pub mod explain;
+pub mod followed_images;
 pub mod image_volumes;
 mod missing_images;
 pub mod resolve;

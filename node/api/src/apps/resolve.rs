@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::Json;
 use futures::StreamExt;
 use rialto_node_images::LookupError;
+use rialto_operations::followed_images::keep_from_refused;
 use rialto_protocol::api::{Envelope, ImagesBody, Resolved};
 use rialto_protocol::model::{AppSpec, PullPolicy, ServiceSpec};
 use schemars::JsonSchema;
@@ -78,12 +79,21 @@ impl Shared {
         refresh: bool,
         lookups: &mut Lookups,
     ) -> Result<(AppSpec, Vec<String>), Problem> {
-        let (spec, mut remarks) = self.with_digests(app, spec, refresh, lookups).await?;
+        let is_open =
+            |one: &ServiceSpec| !refresh && one.image_digest.is_none() && one.options().follow_image_ms.is_some();
+        let followed =
+            Vec::from_iter(spec.services.iter().filter(|(_, one)| is_open(one)).map(|(name, _)| name.clone()));
+        let (mut spec, mut remarks) = self.with_digests(app, spec, refresh, lookups).await?;
         if spec.services.values().all(|service| service.image == HOST && service.container.pre_start.is_empty()) {
             return Ok((spec, remarks));
         }
         let app = app.to_owned();
-        let (notes, spec) = self.read(move |view| (view.import_notes(&app, &spec), spec)).await?;
+        let checked = self.read(move |view| {
+            let mut notes = view.import_notes(&app, &spec);
+            notes.extend(keep_from_refused(view, &app, &mut spec, &followed));
+            (notes, spec)
+        });
+        let (notes, spec) = checked.await?;
         remarks.extend(notes);
         Ok((spec, remarks))
     }

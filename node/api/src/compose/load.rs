@@ -44,6 +44,9 @@ pub struct LoadedApp {
     pub secrets: Vec<(String, Vec<u8>)>,
     pub paths: LocalPaths,
     pub notes: Vec<String>,
+    /// The path of the first Compose file.
+    pub file: String,
+    pub builds: BTreeMap<String, Build>,
     pub resolve: bool,
     /// Whether the app is named after the uploaded directory.
     pub has_implicit_name: bool,
@@ -159,7 +162,10 @@ fn read(
         report.error("", "the app has no name".into(), "add `name:` to the Compose file, or enter a name");
         return Ok(None);
     };
-    check_builds(&builds, report);
+    match upload.asked {
+        Some(_) => rialto_builds::services::name_images(&app, &mut spec, &builds),
+        None => check_builds(&builds, report),
+    }
     embed_seccomp_profiles(&files, &first, &mut spec, report);
     if let Some(update) = &update {
         // The definition itself replaces neither a shipped file of its name nor the project's directory.
@@ -180,8 +186,18 @@ fn read(
     {
         report.errors.push(report.locate(problem));
     }
-    let loaded =
-        LoadedApp { app, spec, secrets, paths, notes, resolve: upload.resolve, has_implicit_name, is_unchanged };
+    let loaded = LoadedApp {
+        app,
+        spec,
+        secrets,
+        paths,
+        notes,
+        file: first,
+        builds,
+        resolve: upload.resolve,
+        has_implicit_name,
+        is_unchanged,
+    };
     Ok(report.errors.is_empty().then_some(loaded))
 }
 
@@ -216,11 +232,11 @@ fn sources(files: &Files, mut named: Vec<String>, options: &Options) -> Result<V
     named.iter().map(|path| files.read("", path).map_err(|error| unreadable(path, error))).collect()
 }
 
-fn is_yaml(path: &str) -> bool {
+pub fn is_yaml(path: &str) -> bool {
     path.ends_with(".yaml") || path.ends_with(".yml")
 }
 
-/// A peer builds nothing. As in the CLI without a builder, a service that also names an image uses that.
+/// An upload is too small for the contexts of builds. As in the CLI without a builder, a service that also names an image uses that.
 fn check_builds(builds: &BTreeMap<String, Build>, report: &mut Report) {
     for (service, build) in builds {
         let key = format!("services.{service}.build");

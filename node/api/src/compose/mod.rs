@@ -126,7 +126,7 @@ pub async fn plan(
     let (mut loaded, mut report) = load::load(&api, upload, slot.clone()).await?;
     let mut plan = None;
     if let Some(loaded) = loaded.as_mut().filter(|_| !check) {
-        match admit(&api, loaded).await {
+        match admit(&api, loaded, &mut Lookups::new()).await {
             Ok(()) if loaded.is_unchanged => plan.insert(WordedPlan::default()).plan.app.clone_from(&loaded.app),
             Ok(()) => plan = Some(compare(&api, loaded, &mut report).await?),
             Err(problem) if problem.status().is_client_error() => report.errors.push(report.locate(problem)),
@@ -159,7 +159,7 @@ pub async fn deploy(
     let (loaded, report) = load::load(&api, upload, slot.clone()).await?;
     let Some(mut loaded) = loaded else { return Err(report.into_problem()) };
     api.trail.target(&loaded.app);
-    admit(&api, &mut loaded).await?;
+    admit(&api, &mut loaded, &mut Lookups::new()).await?;
     if loaded.is_unchanged {
         let unchanged = api.answer(move |view| {
             let found = view.app(&loaded.app).ok_or_else(|| apps::no_such_app(&loaded.app))?;
@@ -195,7 +195,8 @@ pub async fn store(
 }
 
 /// Pins the images, and makes the checks of a deploy before anything is changed.
-pub async fn admit(api: &Shared, loaded: &mut LoadedApp) -> Result<(), Problem> {
+/// The registries' responses are added to `lookups`.
+pub async fn admit(api: &Shared, loaded: &mut LoadedApp, lookups: &mut Lookups) -> Result<(), Problem> {
     api.fetch_runs(&loaded.app).await;
     if loaded.is_unchanged {
         return Ok(());
@@ -207,9 +208,8 @@ pub async fn admit(api: &Shared, loaded: &mut LoadedApp) -> Result<(), Problem> 
     {
         return Err(Problem::new(ErrorCode::Conflict, message).hint(plan::NAME_THE_APP));
     }
-    let mut lookups = Lookups::new();
-    let (spec, remarks) = api.resolved(&loaded.app, loaded.spec.clone(), loaded.resolve, &mut lookups).await?;
-    api.check_images(&loaded.app, &spec, lookups).await?;
+    let (spec, remarks) = api.resolved(&loaded.app, loaded.spec.clone(), loaded.resolve, lookups).await?;
+    api.check_images(&loaded.app, &spec, lookups.clone()).await?;
     let seeded = loaded.paths.seeds.keys().cloned().collect();
     api.check_deploy(&loaded.app, &spec, apps::admission::sizes(&loaded.secrets), seeded).await?;
     api.check_room(loaded.paths.sizes.clone()).await?;
@@ -219,7 +219,7 @@ pub async fn admit(api: &Shared, loaded: &mut LoadedApp) -> Result<(), Problem> 
 }
 
 /// Compares the upload with the deployed app.
-async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> Result<WordedPlan, Problem> {
+pub async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> Result<WordedPlan, Problem> {
     let (name, mut started) = (loaded.app.clone(), loaded.spec.clone());
     started.services.retain(|_, service| service.replicas > 0);
     let found = api.read(move |view| {

@@ -33,6 +33,8 @@ pub struct LocalPaths {
     pub sizes: BTreeMap<String, u64>,
     /// The content for the volumes that may still be empty, by volume.
     pub seeds: BTreeMap<String, Vec<u8>>,
+    /// The directories whose content is not copied because their volumes exist, each with its volume.
+    pub unused: Vec<(String, String)>,
 }
 
 /// Replaces the local paths in `spec`, which are relative to the file `first`. Also returns a note on each path.
@@ -82,6 +84,11 @@ pub fn resolve(
                 let (volume, row) = (format!("{own}{name}"), held.get(name.as_str()));
                 // An interrupted copy leaves an empty volume that no service mounts.
                 let may_be_empty = row.is_none_or(|row| row.state == "here" && row.services.is_empty());
+                let is_content =
+                    |(name, _): (&str, &File)| !name.rsplit('/').next().is_some_and(|name| name.starts_with(".git"));
+                if !may_be_empty && files.below(&path).any(is_content) {
+                    paths.unused.push((source.clone(), volume.clone()));
+                }
                 let note = match (row.is_some(), files.exists(&path)) {
                     (true, _) => format!("{source} is the volume {volume}, whose data a deploy never overwrites"),
                     (false, true) => format!("{source} becomes the volume {volume}, filled once from the upload"),

@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -46,6 +47,29 @@ pub struct ComposeUpload {
     pub resolve: bool,
     /// The definition of `app` that the files were edited from. Only their differences from it are applied to the app.
     pub base: Option<String>,
+    /// Set for a commit, whose files are fetched once the parser has asked for them.
+    #[serde(skip)]
+    pub asked: Option<Arc<Asked>>,
+}
+
+/// The paths that were looked for, and the variables that were missing.
+#[derive(Default)]
+pub struct Asked {
+    pub paths: Names,
+    pub variables: Names,
+}
+
+#[derive(Default)]
+pub struct Names(Mutex<BTreeSet<String>>);
+
+impl Names {
+    pub fn add(&self, name: &str) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.into());
+    }
+
+    pub fn take(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
 }
 
 /// One file of an upload. It has either `text` or `base64`.
@@ -80,6 +104,7 @@ pub struct Files {
     files: BTreeMap<String, File>,
     variables: BTreeMap<String, String>,
     directory: Option<String>,
+    asked: Option<Arc<Asked>>,
     /// The paths of the files that the parser has read.
     pub parsed: RefCell<BTreeSet<String>>,
 }
@@ -97,7 +122,7 @@ impl Files {
         let mut variables = std::mem::take(&mut upload.variables);
         variables.extend(upload.app.clone().map(|app| ("COMPOSE_PROJECT_NAME".to_string(), app)));
         let directory = upload.directory.take();
-        let mut all = Self { files: BTreeMap::new(), variables, directory, parsed: RefCell::default() };
+        let mut all = Self { files: BTreeMap::new(), variables, directory, asked: None, parsed: RefCell::default() };
         let mut total = 0;
         for (index, file) in std::mem::take(&mut upload.files).into_iter().enumerate() {
             total += all.add(file).map_err(|message| Problem::invalid(message).at(format!("files.{index}")))?;
@@ -105,6 +130,7 @@ impl Files {
                 return Err(too_large(format!("{} MiB", BYTES_MAX >> 20)));
             }
         }
+        all.asked.clone_from(&upload.asked);
         Ok(all)
     }
 
@@ -132,12 +158,13 @@ impl Files {
     }
 
     pub fn get(&self, path: &str) -> Option<&File> {
+        self.asked.iter().for_each(|asked| asked.paths.add(path));
         self.files.get(path)
     }
 
     /// Whether the upload has a file or a directory at a normalized path.
     pub fn exists(&self, path: &str) -> bool {
-        self.files.contains_key(path) || self.below(path).next().is_some()
+        self.get(path).is_some() || self.below(path).next().is_some()
     }
 
     /// The files in a directory and its subdirectories, with their paths relative to it.
@@ -174,7 +201,9 @@ impl Inputs for Files {
     }
 
     fn variable(&self, name: &str) -> Option<String> {
-        self.variables.get(name).cloned()
+        let value = self.variables.get(name).cloned();
+        self.asked.iter().filter(|_| value.is_none()).for_each(|asked| asked.variables.add(name));
+        value
     }
 
     fn directory_name(&self, file: &str) -> Option<String> {

@@ -226,7 +226,7 @@ pub async fn import(
 }
 
 /// Refuses another image in a namespace that has too many. Each name takes space in the ledger, which all share.
-async fn check_room(api: &Shared) -> Result<(), Problem> {
+pub async fn check_room(api: &Shared) -> Result<(), Problem> {
     if api.namespace() == NAMESPACE || api.read(|view| view.stored_images().len()).await? < IMAGES_MAX {
         return Ok(());
     }

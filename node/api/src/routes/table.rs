@@ -392,6 +392,10 @@ fn image_routes() -> Section {
             "Import an image. The body is a tar archive of an OCI layout, or the output of `docker save`. The \
              response waits for the image's [copies](apps/images.md#copies).",
         ),
+        get("/v1/builds", DEPLOYER, crate::builds::session::open)
+            .for_peers()
+            .returns::<Session>()
+            .about("Build an image in the cluster. See [the session of a build](design/builds.md#the-session)."),
         get("/v1/images/{name}", VIEWER, images::inspect::inspect)
             .for_peers()
             .returns::<Reply<ImageDetail>>()

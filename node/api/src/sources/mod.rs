@@ -1,23 +1,26 @@
 //! The routes of apps that follow a Git repository.
 //!
-//! - `checkout` reads the files that the worker has fetched, and `deploy` deploys them like an upload.
+//! - `checkout` reads the files that the worker has fetched. `project` parses them like an upload, and builds
+//!   their images. `deploy` deploys the result.
 //! - `hooks` verifies webhooks, and passes them to the worker.
 
 mod checkout;
 pub mod deploy;
 pub mod hooks;
+mod project;
 
 use axum::Json;
 use rialto_node_base::background::spawn_blocking;
-use rialto_operations::sources::{RowDraft, Source, SourceRow, SourceSpec, Sources};
-use rialto_protocol::api::Envelope;
-use rialto_protocol::event::ClientRequest;
+use rialto_operations::sources::{Refusal, RowDraft, Source, SourceRow, SourceSpec, Sources};
+use rialto_protocol::api::{Envelope, ErrorCode};
+use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::model::namespace::cli_for;
 use rialto_protocol::model::setting::SettingChange;
+use rialto_protocol::wire::PROTOCOL_TRUST;
 
 use crate::Shared;
 use crate::apps::validate::check_app_name;
-use crate::http::error::Problem;
+use crate::http::error::{Problem, sentence};
 use crate::http::extract::{self, NoOptions, Options, Segment};
 
 type Answer<T> = Result<Json<Envelope<T>>, Problem>;
@@ -55,11 +58,15 @@ pub async fn replace(
     }
     spec.name.clone_from(&name);
     check(&api, &spec).await?;
-    change(&api, &name, |source| source.spec = spec).await
+    change(&api, &name, |source| source.spec.replace(spec)).await
 }
 
 /// The request is a change of the setting, so it also reaches a worker that takes over later.
 pub async fn sync(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> Answer<SourceRow> {
+    if stored(&api, &name).await?.spec.paused {
+        let hint = format!("run `{} source resume {name}`", cli_for(api.namespace()));
+        return Err(Problem::new(ErrorCode::Conflict, format!("source {name} is paused")).hint(hint));
+    }
     change(&api, &name, |source| source.syncs = source.syncs.wrapping_add(1)).await
 }
 
@@ -74,13 +81,15 @@ async fn check(api: &Shared, spec: &SourceSpec) -> Result<(), Problem> {
     if let Some((field, message)) = spec.fault() {
         return Err(Problem::invalid(message).at(field));
     }
-    for (field, name) in [("secret", &spec.secret), ("webhook_secret", &spec.webhook_secret)] {
-        let Some(name) = name else { continue };
+    for (field, name) in spec.secrets() {
         let asked = name.clone();
         if !api.read(move |view| view.has_secret(&asked)).await? {
             let hint = format!("set it with `{} secret set {name} FILE`", cli_for(api.namespace()));
             return Err(Problem::not_found(format!("secret {name}")).at(field).hint(hint));
         }
+    }
+    if let Some(feature) = spec.newer_feature() {
+        api.request(Request::RequireProtocol { protocol: PROTOCOL_TRUST, feature: feature.into() }).await?;
     }
     Ok(())
 }
@@ -129,4 +138,8 @@ async fn rows(api: &Shared, only: Option<String>) -> Result<Vec<SourceRow>, Prob
 
 fn missing(name: &str) -> Problem {
     Problem::not_found(format!("source {name}")).at("name").hint("`rialto source ls` lists the sources")
+}
+
+fn of_cluster(problem: Problem) -> Refusal {
+    Refusal::Cluster(sentence(&problem))
 }

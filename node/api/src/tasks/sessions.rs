@@ -268,16 +268,20 @@ pub fn require_role(api: &Shared, subject: &str, role: Option<Role>) -> Result<(
 pub(super) async fn require_entry(api: &Shared, claim: &ClaimAt) -> Result<(), Problem> {
     let id = claim.claim;
     let found = api.read(move |view| {
-        view.has_live_task(&id).then(|| (view.task_role(&id), view.is_backup_task(&id), view.is_provider_task(&id)))
+        let uses = [
+            (view.is_backup_task(&id), "a backup or fetches a source"),
+            (view.is_provider_task(&id), "a pool's provider"),
+            (view.is_build_task(&id), "a build"),
+        ];
+        view.has_live_task(&id).then(|| (view.task_role(&id), uses.into_iter().find(|(applies, _)| *applies)))
     });
     // The task can end after its name was resolved. Clients retry a conflict, but not a denial.
-    let Some((role, is_backup, is_provider)) = found.await? else {
+    let Some((role, system_use)) = found.await? else {
         return Err(Problem::new(ErrorCode::Conflict, format!("{} has ended", claim.row.task)).at("task"));
     };
     require_role(api, &claim.row.task, role)?;
     // Such a task has the machine's programs, whatever its namespace allows, or an invitation.
-    if (is_backup || is_provider) && !api.caller.is_cluster_admin {
-        let what = if is_backup { "a backup or fetches a source" } else { "a pool's provider" };
+    if let Some((_, what)) = system_use.filter(|_| !api.caller.is_cluster_admin) {
         let message = format!("{} runs {what}, so only a cluster administrator can enter it", claim.row.task);
         return Err(Problem::new(ErrorCode::Denied, message));
     }

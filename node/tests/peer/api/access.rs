@@ -80,6 +80,7 @@ const EXPECTED: &str = "
     GET    /v1/explain/{name}                 viewer   peer
     POST   /v1/files/missing                  deployer
     POST   /v1/files/{name}/copies            deployer peer
+    GET    /v1/builds                         deployer peer
     GET    /v1/findings                       viewer
     GET    /v1/forecast                       user
     PUT    /v1/forecast                       cluster

@@ -1,6 +1,9 @@
 #!/bin/sh
-# Prints nothing if BRANCH of REPO is at the commit KNOWN. Otherwise prints a line with the branch's commit, a line with
-# its subject, and DIRECTORY as a tar archive. Exits with 3 if the commit has no such directory.
+# Reads DIRECTORY of a commit of REPO. The commit stays in the directory CLONE. The first argument names the step:
+#   poll          prints nothing if the commit is KNOWN, and otherwise a line with its ID, a line with its subject, the
+#                 output of ls-tree, and the paths of the LFS pointers
+#   files PATH…   prints these paths of the commit KNOWN as a tar archive
+#   context       prints a tar archive of the index entries in its input
 set -eu
 
 fail() {
@@ -44,15 +47,72 @@ if [ -n "${HTTP_TOKEN-}" ]; then
   export GIT_CONFIG_VALUE_0="!f() { printf 'username=%s\\npassword=%s\\n' \"\$HTTP_USER\" \"\$HTTP_TOKEN\"; }; f"
 fi
 
-remote 30 ls-remote --heads -- "$REPO" "refs/heads/$BRANCH" >heads
-[ -s heads ] || fail "the repository has no branch $BRANCH"
-if grep -qxF "$(printf '%s\trefs/heads/%s' "$KNOWN" "$BRANCH")" heads; then
-  exit 0
+# Sets `commit`, and `ref` to what must be fetched for it.
+locate() {
+  if [ -n "$COMMIT" ]; then
+    commit=$COMMIT ref=$COMMIT
+    return
+  fi
+  if [ -n "$TAG" ]; then
+    remote 30 ls-remote --tags --sort=-v:refname -- "$REPO" "refs/tags/$TAG" "refs/tags/$TAG^{}" >refs
+    # A wildcard stands only for the numbers of a version, so v* matches neither v2.0rc1 nor vendor.
+    version=$(printf %s "$TAG" | sed 's/[.+(){}|$]/[&]/g; s/?/[0-9]/g; s/\*/v?[0-9._-]*/g')
+    ref=$(cut -f 2 refs | grep -m 1 -xE "refs/tags/$version([+][0-9A-Za-z.-]+)?") ||
+      fail "the repository has no tag $TAG; a wildcard matches only the numbers of a version"
+  else
+    ref=refs/heads/$BRANCH
+    remote 30 ls-remote --heads -- "$REPO" "$ref" >refs
+  fi
+  commit=
+  while read -r id name; do
+    case $name in
+      "$ref^{}") commit=$id ;;
+      "$ref") commit=${commit:-$id} ;;
+    esac
+  done <refs
+  [ -n "$commit" ] || fail "the repository has no branch $BRANCH"
+}
+
+fetch() {
+  if [ ${#commit} = 64 ]; then format=sha256; else format=sha1; fi
+  git init --quiet --bare --template= --object-format=$format repo
+  remote 600 -C repo -c fetch.unpackLimit=1 -c gc.auto=0 fetch --quiet --depth 1 --no-tags -- "$REPO" "$ref"
+  commit=$(git -C repo rev-parse --verify "FETCH_HEAD^{commit}")
+  mv repo "$CLONE"
+}
+
+step=$1
+shift
+if [ "$step" = poll ]; then
+  locate
+  [ "$commit" != "$KNOWN" ] || exit 0
+  fetch
+elif [ ! -d "$CLONE" ]; then
+  # The task that has polled is gone.
+  locate
+  fetch
+  [ "$commit" = "$KNOWN" ] || fail "the repository has a newer commit"
 fi
-remote 120 clone --quiet --bare --template= --depth 1 --no-tags --branch "$BRANCH" -- "$REPO" repo
-cd repo
-commit=$(git rev-parse --verify "refs/heads/$BRANCH")
-echo "$commit"
-git log -1 --format=%s "$commit" | cut -b 1-1000
-[ "$(git cat-file -t "$commit:$DIRECTORY")" = tree ] || exit 3
-git archive --format=tar "$commit:$DIRECTORY"
+cd "$CLONE"
+case $step in
+  poll)
+    echo "$commit"
+    git log -1 --format=%s "$commit" | cut -b 1-1000
+    [ "$(git cat-file -t "$commit:$DIRECTORY")" = tree ] || exit 0
+    git ls-tree -r -l -z "$commit:$DIRECTORY"
+    if git grep -q filter=lfs "$commit" -- '*.gitattributes'; then
+      printf '\0'
+      git grep -Ilz '^version https://git-lfs.github.com/spec/' "$(git rev-parse "$commit:$DIRECTORY")" || [ $? = 1 ]
+    fi
+    ;;
+  files) git --literal-pathspecs archive --format=tar "$KNOWN:$DIRECTORY" -- "$@" ;;
+  context)
+    # A build sees the files as a clone has them.
+    mkdir -p info
+    echo '* -export-ignore -export-subst' >info/attributes
+    export GIT_INDEX_FILE="$HOME/index"
+    git update-index -z --index-info
+    tree=$(git write-tree)
+    git -c tar.umask=022 archive --format=tar "$tree"
+    ;;
+esac

@@ -2,61 +2,128 @@
 //!
 //! Credentials travel in the session, so they enter neither the ledger nor a log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_operations::sources::{Commit, SourceSpec, Transport};
+use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::Exec;
 use rialto_protocol::model::namespace::qualify;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-use super::task::{GitTask, Ran};
-use super::{ARCHIVE_BYTES_MAX, too_large};
-use crate::http::error::sentence;
+use super::task::GitTask;
+use super::{ARCHIVE_BYTES_MAX, Tree};
+use crate::http::error::{Problem, sentence};
+use crate::program::{Chunks, bytes, collect};
+use crate::system_task::new_change;
 
 const SCRIPT: &str = include_str!("fetch.sh");
-/// The script's exit code if the commit lacks the source's directory.
-const NO_DIRECTORY: i32 = 3;
 /// It exceeds the script's own limits.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(200);
+const STEP_TIMEOUT: Duration = Duration::from_secs(720);
+/// The maximum size of the list of a commit's files, in bytes.
+const LISTING_BYTES_MAX: usize = 24 << 20;
 /// The maximum size of a secret, in bytes. All variables must fit in one frame.
 const SECRET_BYTES_MAX: usize = 16 << 10;
 
 /// A commit that has just been fetched.
-#[non_exhaustive]
 pub struct Fetched {
     pub spec: SourceSpec,
     pub commit: Commit,
-    /// The source's directory as a tar archive, or the reason why the commit has none.
-    pub archive: Result<Vec<u8>, String>,
-    /// Limits the number of archives in memory.
-    pub turn: OwnedSemaphorePermit,
+    /// The source's directory, or the reason why the commit has none.
+    pub tree: Result<Tree, String>,
+    clone: Repository,
 }
 
-/// Returns `None` if the branch is at the commit `known`.
-pub async fn fetch(task: &GitTask, spec: SourceSpec, known: Option<&str>) -> Result<Option<Fetched>, String> {
-    let turn = task.turn().await.map_err(|problem| sentence(&problem))?;
+impl Fetched {
+    pub fn namespace(&self) -> &str {
+        self.clone.task.scoped.namespace()
+    }
+
+    /// Some paths of the directory as a tar archive. `None` if they are too large.
+    pub async fn files(&self, paths: Vec<String>) -> Result<Option<Vec<u8>>, String> {
+        let paths = paths.into_iter().map(|path| if path.is_empty() { ".".into() } else { path });
+        let exec = self.clone.exec("files", &self.commit.id, paths.collect());
+        Ok(Some(self.clone.read(exec, ARCHIVE_BYTES_MAX).await?).filter(|archive| archive.len() <= ARCHIVE_BYTES_MAX))
+    }
+
+    /// The results of [`Tree::context`] as a tar archive.
+    pub fn context(&self, entries: &str) -> Chunks {
+        self.clone.task.run(self.clone.exec("context", &self.commit.id, Vec::new()), bytes(entries))
+    }
+}
+
+/// A clone in the task. Dropping this deletes it.
+struct Repository {
+    task: Arc<GitTask>,
+    /// `None` if the poll has fetched nothing.
+    directory: Option<String>,
+    environment: Vec<String>,
+    /// Limits the number of commits in memory.
+    _turn: OwnedSemaphorePermit,
+}
+
+impl Repository {
+    fn exec(&self, step: &str, known: &str, arguments: Vec<String>) -> Exec {
+        let command = ["sh", "-c", SCRIPT, "fetch", step].map(String::from).into_iter().chain(arguments).collect();
+        let mut environment = self.environment.clone();
+        environment
+            .extend([format!("KNOWN={known}"), format!("CLONE={}", self.directory.as_deref().unwrap_or_default())]);
+        Exec { command, environment, ..Exec::default() }
+    }
+
+    /// If the task is lost meanwhile, a new one runs the step again.
+    async fn read(&self, exec: Exec, bytes_max: usize) -> Result<Vec<u8>, String> {
+        let run = || timeout(STEP_TIMEOUT, collect(self.task.run(exec.clone(), bytes([])), bytes_max));
+        let result = match run().await {
+            Ok(Err(problem)) if problem.body().code == ErrorCode::Unreachable => run().await,
+            result => result,
+        };
+        result.map_err(|_| "git did not finish in time")?.map_err(|problem| reworded(&problem))
+    }
+}
+
+impl Drop for Repository {
+    fn drop(&mut self) {
+        if let (Some(directory), Ok(runtime)) = (self.directory.take(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn(self.task.clone().delete(directory));
+        }
+    }
+}
+
+fn reworded(problem: &Problem) -> String {
+    sentence(problem).replace("fatal: ", "").replace("terminal prompts disabled", "it needs credentials from --secret")
+}
+
+/// Returns `None` if the source is at the commit `known`.
+pub async fn fetch(task: &Arc<GitTask>, spec: SourceSpec, known: Option<&str>) -> Result<Option<Fetched>, String> {
+    let _turn = task.turn().await.map_err(|problem| sentence(&problem))?;
     let mut secret = None;
     if let Some(name) = &spec.secret {
         let value = task.scoped.secrets.read(qualify(task.scoped.namespace(), name)).await;
         secret = Some(value.map_err(|error| error.to_string())?.ok_or_else(|| format!("secret {name} is not set"))?);
     }
-    let environment = variables(&spec, known, secret.as_deref())?;
-    let exec = Exec { command: ["sh", "-c", SCRIPT].map(String::from).into(), environment, ..Exec::default() };
-    let ran = timeout(FETCH_TIMEOUT, task.run(&exec, ARCHIVE_BYTES_MAX)).await;
-    let ran = ran.map_err(|_| "git did not finish in time")?.map_err(|problem| sentence(&problem))?;
-    let found = parse(ran, &spec.directory())?.filter(|(commit, _)| Some(commit.id.as_str()) != known);
-    Ok(found.map(|(commit, archive)| Fetched { spec, commit, archive, turn }))
+    let environment = variables(&spec, secret.as_deref())?;
+    let directory = Some(format!("/tmp/clone-{}", new_change().hex()));
+    let mut clone = Repository { task: task.clone(), directory, environment, _turn };
+    let output = clone.read(clone.exec("poll", known.unwrap_or_default(), Vec::new()), LISTING_BYTES_MAX).await?;
+    if output.is_empty() {
+        clone.directory = None;
+        return Ok(None);
+    }
+    let (commit, tree) = parse(&output, &spec.directory()).ok_or("cannot parse the output of git")?;
+    Ok((Some(commit.id.as_str()) != known).then_some(Fetched { spec, commit, tree, clone }))
 }
 
 /// The script's variables.
-fn variables(spec: &SourceSpec, known: Option<&str>, secret: Option<&[u8]>) -> Result<Vec<String>, String> {
+fn variables(spec: &SourceSpec, secret: Option<&[u8]>) -> Result<Vec<String>, String> {
     let directory = spec.directory();
     let mut all = vec![
         ("REPO", spec.repo.as_str()),
         ("BRANCH", spec.branch.as_str()),
         ("DIRECTORY", directory.as_str()),
-        ("KNOWN", known.unwrap_or_default()),
+        ("TAG", spec.tag.as_deref().unwrap_or_default()),
+        ("COMMIT", spec.commit.as_deref().unwrap_or_default()),
         ("CA", spec.ca.as_deref().unwrap_or_default()),
     ];
     if let Some(secret) = secret {
@@ -83,33 +150,20 @@ fn token_user(url: &str) -> &'static str {
     if host.is_some_and(|host| host.eq_ignore_ascii_case("bitbucket.org")) { "x-token-auth" } else { "x-access-token" }
 }
 
-type Found = (Commit, Result<Vec<u8>, String>);
-
-/// Reads the script's output.
-fn parse(Ran { code, mut output, error }: Ran, directory: &str) -> Result<Option<Found>, String> {
-    match code {
-        Some(0) if output.is_empty() => return Ok(None),
-        None | Some(0 | NO_DIRECTORY) => {}
-        Some(code) if error.trim_ascii().is_empty() => return Err(format!("git ended with code {code}")),
-        Some(_) => {
-            let error = String::from_utf8_lossy(&error).replace("fatal: ", "");
-            return Err(error.replace("terminal prompts disabled", "it needs credentials from --secret"));
+/// Reads the output of a poll.
+fn parse(output: &[u8], directory: &str) -> Option<(Commit, Result<Tree, String>)> {
+    let [id, subject, listing] = output.splitn(3, |byte| *byte == b'\n').collect::<Vec<_>>()[..] else { return None };
+    ([40, 64].contains(&id.len()) && id.iter().all(u8::is_ascii_hexdigit)).then_some(())?;
+    let tree = match () {
+        () if output.len() > LISTING_BYTES_MAX => {
+            Err("it has too many files; choose a smaller directory with --path".into())
         }
-    }
-    let is_hash = |id: &[u8]| [40, 64].contains(&id.len()) && id.iter().all(u8::is_ascii_hexdigit);
-    let (commit, head_bytes) = match output.splitn(3, |byte| *byte == b'\n').collect::<Vec<_>>()[..] {
-        [id, subject, _] if is_hash(id) => {
-            (Commit::new(String::from_utf8_lossy(id), &String::from_utf8_lossy(subject)), id.len() + subject.len() + 2)
+        () if listing.is_empty() && !directory.is_empty() => {
+            Err(format!("it has no directory {directory}; --path cannot be a submodule or a link"))
         }
-        _ => return Err("cannot parse the output of git".into()),
+        () => Ok(Tree::parse(listing)?),
     };
-    output.drain(..head_bytes);
-    let archive = match code {
-        Some(0) => Ok(output),
-        Some(_) => Err(format!("it has no directory {directory}")),
-        None => Err(too_large()),
-    };
-    Ok(Some((commit, archive)))
+    Some((Commit::new(String::from_utf8_lossy(id), &String::from_utf8_lossy(subject)), tree))
 }
 
 #[cfg(test)]
@@ -126,7 +180,7 @@ mod tests {
     fn a_secret_must_fit_the_transport() {
         let (https, ssh) = (spec("https://git.test/a"), spec("git@git.test:a"));
         let last_two = |spec: &SourceSpec, secret: &str| {
-            variables(spec, None, Some(secret.as_bytes())).map(|all| all[all.len() - 2..].join(" "))
+            variables(spec, Some(secret.as_bytes())).map(|all| all[all.len() - 2..].join(" "))
         };
         assert_eq!(last_two(&https, "t\n").unwrap(), "HTTP_USER=x-access-token HTTP_TOKEN=t");
         assert_eq!(last_two(&https, "ada:t:u").unwrap(), "HTTP_USER=ada HTTP_TOKEN=t:u");
@@ -140,14 +194,12 @@ mod tests {
     #[test]
     fn a_fault_of_the_commit_is_not_a_failed_fetch() {
         let head = format!("{}\nFix it\n", "a".repeat(40));
-        let parsed = |code, output: &str| parse(Ran { code, output: output.into(), error: b"fatal: no".into() }, "d");
-        let archive = |code| parsed(code, &format!("{head}tar\n")).unwrap().unwrap().1;
-        assert_eq!(parsed(Some(0), ""), Ok(None));
-        assert_eq!(parsed(Some(0), &head).unwrap().unwrap().0, Commit::new("a".repeat(40), "Fix it"));
-        assert_eq!(archive(Some(0)), Ok(b"tar\n".into()));
-        assert_eq!(archive(Some(NO_DIRECTORY)), Err("it has no directory d".into()));
-        assert_eq!(archive(None), Err(too_large()));
-        assert_eq!(parsed(Some(1), &head), Err("no".into()));
-        assert!(parsed(Some(0), "a\nb\n").is_err());
+        let parsed = |listing: &str| parse(format!("{head}{listing}").as_bytes(), "d").unwrap();
+        assert_eq!(parsed("").0, Commit::new("a".repeat(40), "Fix it"));
+        assert!(parsed("100644 blob b 1\tfile\0").1.unwrap().top().eq(["file"]));
+        assert_eq!(parsed("").1.err().unwrap(), "it has no directory d; --path cannot be a submodule or a link");
+        assert!(parsed(&" ".repeat(LISTING_BYTES_MAX)).1.err().unwrap().contains("too many files"));
+        assert_eq!(reworded(&Problem::invalid("fatal: no")), "no");
+        assert!(parse(b"a\nb\n", "d").is_none());
     }
 }

@@ -4,12 +4,15 @@
 //! therefore apply, it needs no permission for the image `host`, and the namespace's users cannot enter it. It stays
 //! between polls, so a poll writes nothing to the ledger.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt, TryStreamExt, stream};
 use rialto_node_driver::handle::Handle;
+use rialto_operations::sources::Source;
 use rialto_protocol::api::ErrorCode;
-use rialto_protocol::api::session::{Exec, Frame, Open};
+use rialto_protocol::api::session::Exec;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::backup_task::BackupTask;
 use rialto_protocol::model::constraint::Constraint;
@@ -18,9 +21,10 @@ use rialto_protocol::model::system_task::SystemKind;
 use rialto_protocol::model::{AppSpec, Executor, ServiceSpec};
 use rialto_protocol::view::View;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
 use crate::http::error::Problem;
-use crate::session_client::SessionClient;
+use crate::program::{self, Chunks};
 use crate::system_task::SystemTask;
 use crate::{Context, Scoped};
 
@@ -32,23 +36,18 @@ const MEMORY_BYTES_MAX: u64 = 1 << 30;
 const TURNS: usize = 4;
 /// The number of machines outside pools among which the task is placed.
 const MACHINES_MAX: usize = 6;
-/// The end of a program's error output that is kept, in bytes.
-const ERROR_BYTES_MAX: usize = 500;
 
 /// A namespace's task. It starts when it is first needed, and ends when this is dropped.
 pub struct GitTask {
     pub scoped: Scoped,
     turns: Arc<Semaphore>,
-    current: Mutex<Option<Arc<SystemTask>>>,
+    current: Mutex<Option<Current>>,
 }
 
-/// The result of a program.
-#[derive(Default)]
-pub struct Ran {
-    /// `None` if the output has exceeded its limit.
-    pub code: Option<i32>,
-    pub output: Vec<u8>,
-    pub error: Vec<u8>,
+struct Current {
+    task: Arc<SystemTask>,
+    /// The networks of the Git servers that are services of the namespace.
+    networks: Vec<String>,
 }
 
 impl GitTask {
@@ -64,61 +63,60 @@ impl GitTask {
         self.turns.clone().acquire_owned().await.map_err(|_| Problem::going_down())
     }
 
-    /// Runs a program that may be repeated. If the task is lost meanwhile, a new one runs it again.
-    pub async fn run(&self, exec: &Exec, output_bytes_max: usize) -> Result<Ran, Problem> {
-        let first = self.started(None).await?;
-        if let Ok(ran) = run(&first, exec, output_bytes_max).await {
-            return Ok(ran);
-        }
-        // The next task may need its slot.
-        let failed = first.app.clone();
-        drop(first);
-        let second = self.started(Some(&failed)).await?;
-        run(&second, exec, output_bytes_max).await
+    /// Runs a program. If the task is lost meanwhile, the next program gets a new one.
+    pub fn run(self: &Arc<Self>, exec: Exec, input: Chunks) -> Chunks {
+        let git = self.clone();
+        let output = async move {
+            let task = git.started().await?;
+            let app = task.app.clone();
+            Ok::<_, Problem>(
+                program::run(task, exec, input).or_else(move |problem| git.clone().failed(app.clone(), problem)),
+            )
+        };
+        stream::once(output).try_flatten().boxed()
     }
 
-    /// Returns a running task whose app is not the `failed` one.
-    async fn started(&self, failed: Option<&str>) -> Result<Arc<SystemTask>, Problem> {
-        let mut current = self.current.lock().await;
-        if let Some(task) = current.take()
-            && failed != Some(&task.app)
-            && task.is_up().await?
-        {
-            return Ok(current.insert(task).clone());
+    async fn failed(self: Arc<Self>, app: String, problem: Problem) -> Result<Vec<u8>, Problem> {
+        if problem.body().code == ErrorCode::Unreachable {
+            self.current.lock().await.take_if(|current| current.task.app == app);
         }
+        Err(problem)
+    }
+
+    /// Deletes a directory. It has gone with its task if that fails.
+    pub async fn delete(self: Arc<Self>, directory: String) {
+        let Some(task) = self.current.lock().await.as_ref().map(|current| current.task.clone()) else { return };
+        let exec = Exec { command: vec!["rm".into(), "-rf".into(), directory], ..Exec::default() };
+        let _ = timeout(START_TIMEOUT, program::run(task, exec, program::bytes([])).count()).await;
+    }
+
+    async fn started(&self) -> Result<Arc<SystemTask>, Problem> {
+        let mut current = self.current.lock().await;
+        let networks = self.scoped.read(networks).await?;
+        if let Some(running) = current.as_ref().filter(|running| running.networks == networks)
+            && running.task.is_up().await?
+        {
+            return Ok(running.task.clone());
+        }
+        // The next task may need its slot.
+        *current = None;
         let mut task = SystemTask::new(&self.scoped, SystemKind::Git).await?;
-        let started = task.start(self.scoped.read(spec).await?, None, START_TIMEOUT).await?;
+        let mut spec = self.scoped.read(spec).await?;
+        spec.services.values_mut().for_each(|service| service.networks.clone_from(&networks));
+        let started = task.start(spec, None, START_TIMEOUT).await?;
         let machine = started.map_err(|why| {
             Problem::new(ErrorCode::Conflict, format!("cannot start the task of git: {}", why.reason))
         })?;
         // A drain would wait for the task.
         task.keep_alive(until_drain(self.scoped.handle.clone(), machine)).await?;
-        Ok(current.insert(Arc::new(task)).clone())
+        Ok(current.insert(Current { task: Arc::new(task), networks }).task.clone())
     }
 }
 
-async fn run(task: &SystemTask, exec: &Exec, output_bytes_max: usize) -> Result<Ran, Problem> {
-    let session = async {
-        let mut session = SessionClient::new(task.exec().await?);
-        session.send(&Frame::Open(Open::Exec(exec.clone()))).await?;
-        let mut ran = Ran::default();
-        while ran.code.is_none() && ran.output.len() <= output_bytes_max {
-            match session.receive().await? {
-                Frame::Output(bytes) => ran.output.extend(bytes),
-                Frame::ErrorOutput(bytes) => {
-                    ran.error.extend(bytes);
-                    ran.error.drain(..ran.error.len().saturating_sub(ERROR_BYTES_MAX));
-                }
-                Frame::Ended(code) => ran.code = Some(code),
-                _ => {}
-            }
-        }
-        Ok::<_, Problem>(ran)
-    };
-    tokio::select! {
-        ran = session => ran,
-        _ = task.lost() => Err(Problem::new(ErrorCode::Unreachable, "the machine of the task of git is down")),
-    }
+fn networks(view: View<'_>) -> Vec<String> {
+    let sources = view.settings_in::<Source>(view.current_namespace());
+    let all: BTreeSet<String> = sources.iter().flat_map(|source| source.value.spec.networks(view)).collect();
+    all.into_iter().collect()
 }
 
 async fn until_drain(handle: Handle, machine: PeerId) {

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rialto_node_runner::{Failure, Name, OrClosed, joined, succeeded, supervise};
-use rialto_operations::sources::{Action, Duties, Follower, Outcome, Refusal, Status};
+use rialto_operations::sources::{Action, Applied, Duties, Follower, Outcome, Previous, Refusal, Status};
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::setting::SettingChange;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -21,6 +22,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// The namespace and the name of a source.
 type Key = (String, String);
+
+/// Deploys a commit that is read and built, or reports why that has failed.
+pub type Prepared = Box<dyn FnOnce(Previous) -> BoxFuture<'static, Result<Applied, Refusal>> + Send>;
 
 /// The followers that run at this peer.
 #[derive(Default)]
@@ -115,15 +119,21 @@ impl Driver {
     async fn follow(&self) -> Result<(), Failure> {
         let (context, (namespace, name)) = (&self.context, &self.key);
         let (mut follower, mut outcome, mut fetched) = (Follower::new(context.me, namespace, name), None, None);
+        let mut preparing: JoinSet<Prepared> = JoinSet::new();
+        let mut prepared: Option<Prepared> = None;
+        let (builds, mut build) = watch::channel(String::new());
         loop {
             let last = outcome.take();
             let step = context.handle.read(move |brain, now| (follower.step(brain.view(now), now.ms, last), follower));
             let action;
             (action, follower) = step.await.or_closed()?;
+            if !follower.is_preparing() {
+                preparing.shutdown().await;
+            }
             match action {
                 Action::Poll { spec, known } => {
                     // The earlier checkout holds one of the task's turns.
-                    drop(fetched.take());
+                    drop((fetched.take(), prepared.take()));
                     let result = git::fetch(&self.git, *spec, known.as_deref()).await.map(|found| {
                         fetched = found;
                         fetched.as_ref().map(|fetched| fetched.commit.clone())
@@ -131,10 +141,16 @@ impl Driver {
                     outcome = Some(Outcome::Polled(result));
                 }
                 Action::Deploy { author } => {
-                    outcome = Some(Outcome::Deployed(match fetched.take() {
-                        Some(fetched) => context.host()?.deploy_commit(namespace, &author, fetched).await,
-                        None => Err(Refusal::Cluster("its files are gone".into())),
-                    }));
+                    outcome = Some(match (prepared.take(), fetched.take()) {
+                        (Some(deploy), _) => deploy(follower.previous())
+                            .await
+                            .map_or_else(|refusal| Outcome::Deployed(Err(refusal)), Outcome::Applied),
+                        (None, Some(fetched)) => {
+                            preparing.spawn(context.host()?.prepare_commit(author, fetched, builds.clone()));
+                            Outcome::Preparing
+                        }
+                        (None, None) => Outcome::Deployed(Err(Refusal::Cluster("its files are gone".into()))),
+                    });
                 }
                 Action::Restore { author, revision } => {
                     let restored = context.host()?.roll_back(namespace, &author, name, &revision).await;
@@ -146,8 +162,13 @@ impl Driver {
                     }
                 }
                 Action::Wait(ms) => {
-                    drop(fetched.take());
+                    drop((fetched.take(), prepared.take()));
                     tokio::select! {
+                        Ok(()) = build.changed() => outcome = Some(Outcome::Building(build.borrow().clone())),
+                        Some(ended) = preparing.join_next() => {
+                            prepared = Some(joined(ended)?);
+                            outcome = Some(Outcome::Prepared);
+                        }
                         () = sleep(Duration::from_millis(ms)) => {}
                         () = self.signals.changed.notified() => {}
                         () = self.signals.pushed.notified() => follower.poll_soon(),

@@ -19,6 +19,7 @@ const FIRST_FACTS_MS: u64 = 10_000;
 pub fn reported_symptoms(view: &View<'_>, scope: &str) -> Vec<Finding> {
     let mut all = failing_routes(view);
     all.extend(of_machines(view));
+    all.extend(crate::followed_images::findings(view));
     for (namespace, name, fault) in sources::failures(view) {
         let mut finding =
             Finding::new(Finding::SOURCE_FAILED, Some(&namespace), &name, format!("source {name}: {fault}"));

@@ -20,11 +20,11 @@ fn is_own(revision: &TypedRevision) -> bool {
 
 /// Whether a user has made the change.
 pub(super) fn is_manual(revision: &TypedRevision) -> bool {
-    !revision.by_steward && !is_own(revision)
+    !revision.by_steward && !is_own(revision) && revision.row.author != crate::followed_images::AUTHOR
 }
 
 /// The changes to an app's specification in all its generations, oldest first.
-pub(super) struct Changes(Vec<TypedRevision>);
+pub(crate) struct Changes(Vec<TypedRevision>);
 
 impl Changes {
     pub fn of(view: View<'_>, app: &str) -> Self {
@@ -54,6 +54,11 @@ impl Changes {
     /// The number of rollbacks of single services.
     pub fn rollback_count(&self) -> usize {
         self.0.iter().filter(|revision| revision.kind == ChangeKind::ServiceRollback).count()
+    }
+
+    /// The rollbacks of the app and of its services.
+    pub fn all_rollbacks(&self) -> impl Iterator<Item = &TypedRevision> {
+        self.0.iter().filter(|revision| matches!(revision.kind, ChangeKind::Rollback | ChangeKind::ServiceRollback))
     }
 
     /// The changes that follow a revision, without restarts. There are none if this peer lacks the revision.

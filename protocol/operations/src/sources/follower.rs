@@ -12,8 +12,8 @@ use rialto_protocol::view::View;
 
 use super::changes::{Changes, author, is_manual};
 use super::status::{Edition, Good, Head, Phase, Release, Stage, current, edition, line};
-use super::verdict::{Judge, Verdict, fingerprints};
-use super::{Commit, Source, SourceSpec, Status, worker_key};
+use super::{Action, Applied, Commit, Outcome, Previous, Refusal, Source, SourceSpec, Status, worker_key};
+use crate::verdict::judge::{Judge, Verdict, fingerprints};
 
 /// The shortest time between the polls that webhooks cause, in ms.
 const POLL_GAP_MS: u64 = 1_000;
@@ -21,53 +21,19 @@ const POLL_GAP_MS: u64 = 1_000;
 const RETRY_MS: u64 = 10_000;
 /// The number of consecutive failed polls that is reported.
 const FAILURES_REPORTED: u32 = 3;
-/// How often a commit is tried if the cluster refuses it. Its image may still be on its way to the registry.
+/// How often a commit is tried if the cluster refuses it.
 const TRIES_MAX: u32 = 10;
+/// How long a missing image is no failure, in ms.
+const IMAGE_WAIT_MS: u64 = 1_800_000;
+/// The longest time until a refused commit is tried again, in ms.
+const TRY_GAP_MS: u64 = 60_000;
 /// The time between looks at a rollout, in ms. It is longer after [`SLOW_AFTER_MS`], because canaries may wait for days.
 const LOOK_MS: u64 = 500;
 const SLOW_LOOK_MS: u64 = 5_000;
 const SLOW_AFTER_MS: u64 = 60_000;
 const TEXT_CHARS_MAX: usize = 600;
+const REFUSAL_CHARS_MAX: usize = 2_000;
 const WARNINGS_MAX: usize = 10;
-
-/// What the driver does before it calls [`Follower::step`] again.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum Action {
-    /// Fetch the branch, unless it is at the commit `known`. The result is [`Outcome::Polled`].
-    Poll { spec: Box<SourceSpec>, known: Option<String> },
-    /// Deploy the commit that was fetched last. The result is [`Outcome::Deployed`].
-    Deploy { author: String },
-    /// Roll the app back. The result is [`Outcome::Restored`].
-    Restore { author: String, revision: String },
-    /// Replace this peer's report.
-    Report(Box<Status>),
-    /// Wait for this many ms, or until the source's duty changes.
-    Wait(u64),
-    /// The source is gone or has another worker.
-    Stop,
-}
-
-/// The result of an [`Action`].
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum Outcome {
-    /// The fetched commit, or `None` if the branch is at the known one.
-    Polled(Result<Option<Commit>, String>),
-    /// The warnings of an accepted deploy.
-    Deployed(Result<Vec<String>, Refusal>),
-    Restored(Result<(), String>),
-}
-
-/// The reason why a commit has not changed the app.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum Refusal {
-    /// The commit's files are invalid.
-    Files(String),
-    /// The cluster does not accept them now.
-    Cluster(String),
-}
 
 /// The worker's state for one source.
 #[derive(Debug)]
@@ -86,9 +52,16 @@ pub struct Follower {
     polled_ms: u64,
     due_ms: u64,
     failed_polls: u32,
-    /// Whether the driver holds the files of the pending commit.
-    has_files: bool,
+    files: Files,
     judge: Judge,
+}
+
+/// What the driver has of the pending commit.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Files {
+    None,
+    Ready,
+    Preparing,
 }
 
 /// The inputs of one step.
@@ -115,6 +88,15 @@ impl Scene<'_> {
         revision.map(|revision| revision.row.revision.clone()).unwrap_or_default()
     }
 
+    /// What users have changed since a release was decided is part of what runs.
+    fn renew_good(&self, status: &mut Status) {
+        let is_decided = |release: &Release| matches!(release.phase, Phase::Done | Phase::Restored | Phase::Overridden);
+        if status.release.as_ref().is_none_or(is_decided) {
+            let revision = self.changes.latest().map(|revision| revision.row.revision.clone());
+            status.good = self.good(status.good.take().and_then(|good| good.commit), revision);
+        }
+    }
+
     fn good(&self, commit: Option<Commit>, revision: Option<String>) -> Option<Good> {
         Some(Good { commit, revision: revision?, services: fingerprints(&*self.view.app_spec(self.app)?) })
     }
@@ -134,7 +116,7 @@ impl Follower {
             polled_ms: 0,
             due_ms: 0,
             failed_polls: 0,
-            has_files: false,
+            files: Files::None,
             judge: Judge::default(),
         }
     }
@@ -142,6 +124,24 @@ impl Follower {
     /// Asks for a poll, because the branch may have moved.
     pub fn poll_soon(&mut self) {
         self.due_ms = self.due_ms.min(self.polled_ms + POLL_GAP_MS);
+    }
+
+    /// Whether the background work for a commit is still needed.
+    pub fn is_preparing(&self) -> bool {
+        self.files == Files::Preparing
+    }
+
+    /// The input of [`Action::Deploy`].
+    pub fn previous(&self) -> Previous {
+        let release = self.expected.as_ref().and_then(|status| status.release.as_ref());
+        let file = self.expected.as_ref().and_then(|status| status.file.clone());
+        let variables = self.expected.as_ref().map(|status| status.variables.clone()).unwrap_or_default();
+        Previous {
+            variables,
+            fingerprint: release.and_then(|release| release.fingerprint),
+            file,
+            is_first: release.is_none(),
+        }
     }
 
     /// Takes the outcome of the last action, if it has one, and returns the next action. `now_ms` is monotonic.
@@ -153,12 +153,12 @@ impl Follower {
         // The status must outlast the removal of the previous worker's machine.
         let takes_over = self.expected.is_none() && reporter.is_some_and(|reporter| reporter != self.me);
         if self.expected.as_ref() != Some(&before) {
-            (outcome, self.has_files, self.judge) = (None, false, Judge::default());
+            (outcome, self.files, self.judge) = (None, Files::None, Judge::default());
             self.poll_soon();
         }
         if self.edition != edition(&source) {
-            outcome = outcome.filter(|outcome| !matches!(outcome, Outcome::Polled(_)));
-            (self.edition, self.has_files, self.due_ms, self.failed_polls) = (edition(&source), false, 0, 0);
+            outcome = outcome.filter(|outcome| !matches!(outcome, Outcome::Polled(_) | Outcome::Preparing));
+            (self.edition, self.files, self.due_ms, self.failed_polls) = (edition(&source), Files::None, 0, 0);
         }
         let view = view.in_namespace(&namespace);
         let scene = Scene { view, app: &name, spec: source.value.spec, changes: Changes::of(view, &name), now_ms };
@@ -168,11 +168,23 @@ impl Follower {
         let mut status = before.clone();
         match outcome.or_else(|| unreported(&scene, &status)) {
             Some(Outcome::Polled(result)) => self.polled(&scene, &mut status, result),
-            Some(Outcome::Deployed(result)) => self.deployed(&scene, &mut status, result),
+            Some(Outcome::Preparing) => self.files = Files::Preparing,
+            Some(Outcome::Building(app)) => status.build = Some(app),
+            Some(Outcome::Prepared) if self.is_preparing() && !scene.is_ahead_of(&status) => {
+                self.files = Files::Ready;
+                scene.renew_good(&mut status);
+            }
+            Some(Outcome::Prepared) => {}
+            Some(Outcome::Applied(applied)) => self.applied(&scene, &mut status, applied),
+            Some(Outcome::Deployed(Ok(warnings))) => {
+                self.applied(&scene, &mut status, Applied { warnings, ..Applied::default() });
+            }
+            Some(Outcome::Deployed(Err(refusal))) => self.refused(&scene, &mut status, refusal),
             Some(Outcome::Restored(result)) => restored(&scene, &mut status, result),
-            None if self.has_files || scene.is_ahead_of(&status) => {}
+            None if self.files == Files::Ready || scene.is_ahead_of(&status) => {}
             None if self.may_be_undone(&scene, &status) => {
                 status.head.iter_mut().for_each(|head| head.stage = Stage::Pending);
+                status.release.iter_mut().for_each(|release| release.fingerprint = None);
             }
             None => self.watch(&scene, &mut status),
         }
@@ -187,8 +199,14 @@ impl Follower {
     }
 
     fn next(&mut self, scene: Scene<'_>, status: &Status) -> Action {
-        if std::mem::take(&mut self.has_files) {
-            self.known_rollbacks = scene.changes.rollback_count();
+        if self.files == Files::Ready {
+            self.files = Files::None;
+            // A commit that changes nothing would not repair what a rollback has undone.
+            if status.release.as_ref().is_none_or(|release| release.fingerprint.is_none())
+                || !self.may_be_undone(&scene, status)
+            {
+                self.known_rollbacks = scene.changes.rollback_count();
+            }
             return Action::Deploy { author: author(status.head.as_ref().map(|head| &head.commit)) };
         }
         let (is_ahead, phase) = (scene.is_ahead_of(status), status.release.as_ref().map(|release| release.phase));
@@ -196,14 +214,17 @@ impl Follower {
             return Action::Restore { author: author(good.commit.as_ref()), revision: good.revision.clone() };
         }
         if is_ahead && scene.changes.own_count() != self.polled_changes {
+            self.files = Files::None;
             self.poll_soon();
         }
-        if scene.now_ms < self.due_ms {
+        let due_ms =
+            if self.is_preparing() || scene.spec.paused { scene.now_ms + scene.spec.interval_ms } else { self.due_ms };
+        if scene.now_ms < due_ms {
             let rolling = status.release.as_ref().filter(|release| release.phase == Phase::Rolling);
             let look_ms = rolling.map_or(u64::MAX, |release| {
                 if scene.view.cluster_time() < release.since + SLOW_AFTER_MS { LOOK_MS } else { SLOW_LOOK_MS }
             });
-            return Action::Wait(look_ms.min(self.due_ms - scene.now_ms));
+            return Action::Wait(look_ms.min(due_ms - scene.now_ms));
         }
         (self.polled_ms, self.polled_changes) = (scene.now_ms, scene.changes.own_count());
         let settled = status.head.as_ref().filter(|head| {
@@ -219,6 +240,9 @@ impl Follower {
 
     fn polled(&mut self, scene: &Scene<'_>, status: &mut Status, result: Result<Option<Commit>, String>) {
         let is_first = std::mem::replace(&mut status.edition, self.edition) != self.edition;
+        if is_first || scene.is_ahead_of(status) {
+            status.release.iter_mut().for_each(|release| release.fingerprint = None);
+        }
         let found = match result {
             Ok(found) => found,
             Err(error) => {
@@ -248,38 +272,64 @@ impl Follower {
             return;
         };
         let is_pending = status.head.as_ref().is_some_and(|head| head.stage == Stage::Pending);
-        let is_proven = status.release.as_ref().is_none_or(|release| {
-            !is_ahead && matches!(release.phase, Phase::Done | Phase::Restored | Phase::Overridden)
-        });
-        if is_proven && !(is_pending && is_ahead) {
-            // What users have changed since is part of what runs.
-            let revision = scene.changes.latest().map(|revision| revision.row.revision.clone());
-            status.good = scene.good(status.good.take().and_then(|good| good.commit), revision);
+        if !(is_ahead && (is_pending || status.release.is_some())) {
+            scene.renew_good(status);
         }
         let same = status.head.as_ref().filter(|head| head.commit.id == commit.id && head.edition == self.edition);
         let tries_left = same.map_or(TRIES_MAX, |head| head.tries_left);
-        status.head = Some(Head { commit, edition: self.edition, stage: Stage::Pending, tries_left });
-        (status.changes, self.has_files) = (scene.changes.own_count(), true);
+        let waiting = same.and_then(|head| head.waiting.clone());
+        status.head = Some(Head { commit, edition: self.edition, stage: Stage::Pending, tries_left, waiting });
+        (status.changes, self.files) = (scene.changes.own_count(), Files::Ready);
     }
 
-    fn deployed(&mut self, scene: &Scene<'_>, status: &mut Status, result: Result<Vec<String>, Refusal>) {
+    fn applied(&mut self, scene: &Scene<'_>, status: &mut Status, applied: Applied) {
         let Some(head) = &mut status.head else { return };
-        let (reason, tries_left) = match result {
-            Ok(warnings) => {
-                head.stage = Stage::Stored;
-                let (commit, since) = (head.commit.clone(), scene.view.cluster_time());
-                let warnings = warnings.iter().take(WARNINGS_MAX).map(|text| line(text, TEXT_CHARS_MAX)).collect();
-                let revision = scene.account(status);
-                status.release = Some(Release { commit, since, revision, phase: Phase::Rolling, warnings });
-                self.judge = Judge::default();
+        self.files = Files::None;
+        head.stage = Stage::Stored;
+        let commit = head.commit.clone();
+        let lines = |all: &[String]| all.iter().take(WARNINGS_MAX).map(|text| line(text, TEXT_CHARS_MAX)).collect();
+        let warnings = lines(&applied.warnings);
+        let fingerprint = applied.fingerprint;
+        status.variables = scene.spec.variables.keys().chain(scene.spec.secret_variables.keys()).cloned().collect();
+        status.file = applied.file.or(status.file.take());
+        if let Some(release) =
+            status.release.as_mut().filter(|one| fingerprint.is_some() && one.fingerprint == fingerprint)
+        {
+            release.warnings = warnings;
+            return unchanged(status, commit);
+        }
+        if let Some(up) = status.release.take().filter(|release| release.phase == Phase::Rolling).and_then(|one| one.up)
+        {
+            status.good = Some(up);
+        }
+        let revision = scene.account(status);
+        let since = scene.view.cluster_time();
+        let notes = lines(&applied.notes);
+        status.release =
+            Some(Release { commit, since, revision, phase: Phase::Rolling, warnings, notes, fingerprint, up: None });
+        self.judge = Judge::default();
+    }
+
+    fn refused(&mut self, scene: &Scene<'_>, status: &mut Status, refusal: Refusal) {
+        let Some(head) = &mut status.head else { return };
+        let (reason, tries_left) = match &refusal {
+            Refusal::Files(reason) => (reason, 0),
+            Refusal::Cluster(reason) | Refusal::MissingImage(reason) => (reason, head.tries_left.saturating_sub(1)),
+        };
+        if tries_left > 0 {
+            self.due_ms = self.due_ms.min(scene.now_ms + TRY_GAP_MS);
+        }
+        if matches!(refusal, Refusal::MissingImage(_)) {
+            let now = scene.view.cluster_time();
+            let (since, _) = head.waiting.get_or_insert_with(|| (now, line(reason, TEXT_CHARS_MAX)));
+            if now.abs_diff(*since) < IMAGE_WAIT_MS {
                 return;
             }
-            Err(Refusal::Files(reason)) => (reason, 0),
-            Err(Refusal::Cluster(reason)) => (reason, head.tries_left.saturating_sub(1)),
-        };
+        }
         (head.stage, head.tries_left) = (Stage::Refused, tries_left);
         status.failed_commit = Some(head.commit.id.clone());
-        status.failure = Some(line(&format!("cannot deploy commit {}: {reason}", head.commit.short()), TEXT_CHARS_MAX));
+        status.failure =
+            Some(line(&format!("cannot deploy commit {}: {reason}", head.commit.short()), REFUSAL_CHARS_MAX));
     }
 
     /// Whether a steward that had not seen the latest release may have rolled a service back. Such a change can win the
@@ -321,9 +371,12 @@ impl Follower {
             }
         };
         match verdict {
-            Verdict::Good => {
-                release.phase = Phase::Done;
-                status.good = scene.good(Some(release.commit.clone()), Some(release.revision.clone()));
+            Verdict::Good | Verdict::Up => {
+                release.up = scene.good(Some(release.commit.clone()), Some(release.revision.clone()));
+                if matches!(verdict, Verdict::Good) || release.phase == Phase::Stuck {
+                    release.phase = Phase::Done;
+                    status.good = release.up.take();
+                }
                 if status.head.as_ref().is_some_and(|head| head.stage == Stage::Stored) {
                     (status.failure, status.failed_commit) = (None, None);
                 }
@@ -336,6 +389,29 @@ impl Follower {
             }
             Verdict::Bad(_) | Verdict::Open => {}
         }
+    }
+}
+
+/// Gives a commit that changes nothing the result of the latest release.
+fn unchanged(status: &mut Status, commit: Commit) {
+    let Some(release) = &mut status.release else { return };
+    if matches!(release.phase, Phase::Restoring | Phase::Restored | Phase::Stuck) {
+        if status.failed_commit.as_ref() != Some(&release.commit.id) {
+            let failed = release.commit.short();
+            status.failure =
+                Some(format!("commit {} has the same app as {failed}, which did not roll out", commit.short()));
+            status.failed_commit = Some(release.commit.id.clone());
+        }
+        return;
+    }
+    for good in
+        status.good.iter_mut().chain(&mut release.up).filter(|good| good.commit.as_ref() == Some(&release.commit))
+    {
+        good.commit = Some(commit.clone());
+    }
+    release.commit = commit;
+    if release.phase != Phase::Rolling {
+        (status.failure, status.failed_commit) = (None, None);
     }
 }
 

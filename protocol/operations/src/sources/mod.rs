@@ -8,7 +8,8 @@
 //! | `spec` | The definition of a source, and its validation |
 //! | `status` | The worker's report, and each peer's duties |
 //! | `changes` | What an app's history says about its source |
-//! | `verdict` | Whether a commit has rolled out |
+//! | `damage` | The changes that a source makes only if a user has accepted them |
+//! | `outcomes` | The actions of a follower, and their results |
 //! | `follower` | The state machine that polls, deploys and restores |
 //! | `row` | A source as the API shows it, with its drift |
 //!
@@ -17,15 +18,18 @@
 //! - A commit is deployed as an upload, by a deployer of its namespace. `git` runs only in a task. The worker reports
 //!   its intent before it changes the app.
 
-mod changes;
+pub(crate) mod changes;
+mod damage;
 mod follower;
+mod outcomes;
 mod row;
 mod spec;
 mod status;
-mod verdict;
 
-pub use follower::{Action, Follower, Outcome, Refusal};
+pub use damage::{Reading, damage, fingerprint};
+pub use follower::Follower;
+pub use outcomes::{Action, Applied, Outcome, Previous, Refusal};
 pub use row::{RowDraft, SourcePoll, SourceRow, SourceState, Sources};
 pub use spec::{Source, SourceSpec, Transport};
-pub(crate) use status::failed_commit;
 pub use status::{Commit, Duties, Status, failures, worker_key};
+pub(crate) use status::{failed_commit, line};

@@ -47,9 +47,12 @@ pub enum SourceState {
     Drifted,
     /// The repository cannot be read, or the latest commit was refused or did not roll out.
     Failed,
+    /// The source polls and deploys nothing.
+    Paused = 6,
     /// A state that this version does not know.
+    // Serde needs this variant last, and it keeps its released discriminant.
     #[serde(other)]
-    Unknown,
+    Unknown = 5,
 }
 
 impl SourceState {
@@ -61,6 +64,7 @@ impl SourceState {
             Self::Synced => "synced",
             Self::Drifted => "drifted",
             Self::Failed => "failed",
+            Self::Paused => "paused",
             Self::Unknown => "unknown",
         }
     }
@@ -82,6 +86,15 @@ pub struct SourceRow {
     pub drift: Vec<String>,
     /// The first ten warnings of the latest deploy.
     pub warnings: Vec<String>,
+    /// The first ten notes of that deploy's plan.
+    #[serde(default)]
+    pub notes: Vec<String>,
+    /// The missing image for which the latest commit waits.
+    #[serde(default)]
+    pub waiting: Option<String>,
+    /// The app of the latest build. Its log has the builder's output.
+    #[serde(default)]
+    pub build: Option<String>,
     /// The machine that polls.
     pub machine: Option<String>,
     /// The path of the webhook at any peer's API, if the source has a webhook secret.
@@ -116,7 +129,11 @@ impl RowDraft {
         }
         let (stage, phase) =
             (status.head.as_ref().map(|head| head.stage), status.release.as_ref().map(|one| one.phase));
-        let state = match (stage, phase) {
+        let is_up = status.release.as_ref().is_some_and(|release| release.up.is_some());
+        let waiting =
+            status.head.as_ref().filter(|head| head.stage == Stage::Pending).and_then(|head| head.waiting.clone());
+        let state = match (stage, phase.filter(|_| !is_up)) {
+            _ if source.value.spec.paused => SourceState::Paused,
             _ if status.edition != edition(&source) => SourceState::Fetching,
             _ if status.fetch_error.is_some() => SourceState::Failed,
             (Some(Stage::Pending), _) | (Some(Stage::Stored), Some(Phase::Rolling)) => SourceState::Deploying,
@@ -133,6 +150,9 @@ impl RowDraft {
             head: status.head.map(|head| head.commit),
             error: status.fetch_error.or(status.failure),
             drift,
+            waiting: waiting.map(|(_, reason)| reason),
+            build: status.build,
+            notes: status.release.as_ref().map(|release| release.notes.clone()).unwrap_or_default(),
             warnings: status.release.map(|release| release.warnings).unwrap_or_default(),
             machine: view.worker_for(&worker_key(namespace)).map(|peer| view.name_of(&peer)),
             webhook: source.value.spec.webhook_secret.as_ref().map(|_| format!("/v1/hooks/{namespace}/{name}")),

@@ -1,11 +1,15 @@
 //! The definition of a source, and its validation.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use rialto_protocol::model::setting::Topic;
 use rialto_protocol::model::volume::whole_name_fault;
+use rialto_protocol::view::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::outbound::is_cluster_name;
 
 /// The maximum length of a URL, a branch, a path or a profile, in bytes.
 const TEXT_BYTES_MAX: usize = 512;
@@ -13,6 +17,8 @@ const TEXT_BYTES_MAX: usize = 512;
 const ENTRIES_MAX: usize = 16;
 /// The maximum size of the certificates or of the host keys, in bytes.
 const TRUST_BYTES_MAX: usize = 16 << 10;
+const VARIABLES_MAX: usize = 256;
+const NAME_BYTES_MAX: usize = 128;
 const INTERVALS_MS: RangeInclusive<u64> = 1_000..=86_400_000;
 
 /// The repository that an app follows.
@@ -41,6 +47,24 @@ pub struct SourceSpec {
     pub known_hosts: Option<String>,
     /// The certificates in PEM that an HTTPS server is verified with, in place of the machine's.
     pub ca: Option<String>,
+    /// The variables of the Compose files. They override `.env`, and every viewer can read them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub variables: BTreeMap<String, String>,
+    /// Further variables, each with the name of the secret that has its value.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub secret_variables: BTreeMap<String, String>,
+    /// Follows the highest version among the tags that match this pattern, in place of the branch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
+    /// Stays at the commit with this full hash.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+    /// Polls and deploys nothing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
+    /// The start of the hash of a commit that is deployed although it takes data or values from the app.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accept: Option<String>,
 }
 
 impl Default for SourceSpec {
@@ -57,6 +81,12 @@ impl Default for SourceSpec {
             webhook_secret: None,
             known_hosts: None,
             ca: None,
+            variables: BTreeMap::new(),
+            secret_variables: BTreeMap::new(),
+            tag: None,
+            commit: None,
+            paused: false,
+            accept: None,
         }
     }
 }
@@ -120,21 +150,58 @@ impl SourceSpec {
         self.path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/")
     }
 
+    /// An earlier acceptance does not cover the damage that other settings may cause.
+    pub fn replace(&mut self, mut new: Self) {
+        self.paused = new.paused;
+        if new != *self && new.accept == self.accept {
+            new.accept = None;
+        }
+        *self = new;
+    }
+
+    /// The names of the secrets, each with its field.
+    pub fn secrets(&self) -> Vec<(&'static str, &String)> {
+        let named = [("secret", &self.secret), ("webhook_secret", &self.webhook_secret)];
+        let named = named.into_iter().filter_map(|(field, name)| Some((field, name.as_ref()?)));
+        named.chain(self.secret_variables.values().map(|name| ("secret_variables", name))).collect()
+    }
+
+    /// A setting that a worker of protocol 4 would ignore, to the harm of the app.
+    pub fn newer_feature(&self) -> Option<&'static str> {
+        let features = [
+            (!self.variables.is_empty() || !self.secret_variables.is_empty(), "a source with variables"),
+            (self.tag.is_some() || self.commit.is_some(), "a source with a tag or a commit"),
+            (self.paused, "pausing a source"),
+        ];
+        features.into_iter().find(|(is_used, _)| *is_used).map(|(_, feature)| feature)
+    }
+
+    /// The networks on which `git` reaches the repository, if a service of the view's namespace serves it.
+    pub fn networks(&self, view: View<'_>) -> Vec<String> {
+        let rest = self.repo.split_once("://").map_or(self.repo.as_str(), |(_, rest)| rest);
+        let authority = rest.split(['/', ':']).next().unwrap_or_default().to_ascii_lowercase();
+        let host = authority.rsplit('@').next().filter(|host| is_cluster_name(host)).unwrap_or_default();
+        let [service, app, ..] = host.split('.').collect::<Vec<_>>()[..] else { return Vec::new() };
+        let spec = view.app_spec(app).unwrap_or_default();
+        spec.services.get(service).map(|service| spec.networks_of(app, service)).unwrap_or_default()
+    }
+
     /// Validates all fields but the name. Returns the invalid field and an error message.
     pub fn fault(&self) -> Option<(&'static str, String)> {
         let transport = match self.transport() {
             Ok(transport) => transport,
             Err(message) => return Some(("repo", message.into())),
         };
-        for (field, name) in [("secret", &self.secret), ("webhook_secret", &self.webhook_secret)] {
-            match name {
-                Some(name) if name.contains('/') => {
-                    return Some((field, "a source cannot use the secret of an app; set one without `APP/`".into()));
-                }
-                Some(name) if whole_name_fault(name).is_some() => return Some((field, whole_name_fault(name)?)),
-                _ => {}
+        for (field, name) in self.secrets() {
+            if name.contains('/') {
+                return Some((field, "a source cannot use the secret of an app; set one without `APP/`".into()));
+            }
+            if let Some(message) = whole_name_fault(name) {
+                return Some((field, message));
             }
         }
+        let names = || self.variables.keys().chain(self.secret_variables.keys());
+        let is_hex = |text: &String| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         let is_inside = |path: &String| is_text(path) && path.split('/').all(|part| part != "..");
         let is_list = |list: &[String]| list.len() <= ENTRIES_MAX && list.iter().all(|entry| is_text(entry));
         let is_trust = |text: &String| text.len() <= TRUST_BYTES_MAX && text.chars().all(is_printable);
@@ -142,6 +209,27 @@ impl SourceSpec {
         let is_pem = |text: &String| text.contains("-----BEGIN CERTIFICATE-----") && !text.contains("PRIVATE KEY");
         let checks = [
             (is_branch(&self.branch), "branch", "the branch is not a valid name in Git"),
+            (
+                self.tag.as_ref().is_none_or(|tag| is_branch(&tag.replace(['*', '?'], "x"))),
+                "tag",
+                "the tag must be a name in Git, in which * and ? are wildcards",
+            ),
+            (
+                self.commit.as_ref().is_none_or(|id| is_hex(id) && [40, 64].contains(&id.len())),
+                "commit",
+                "the commit must be a full hash, as `git rev-parse` prints it",
+            ),
+            (
+                self.accept.as_ref().is_none_or(|id| is_hex(id) && (7..=64).contains(&id.len())),
+                "accept",
+                "the accepted commit must be at least 7 digits of its hash",
+            ),
+            (names().count() <= VARIABLES_MAX, "variables", "a source has at most 256 variables"),
+            (
+                names().all(|name| is_variable(name)),
+                "variables",
+                "a variable's name has up to 128 letters, digits and _",
+            ),
             (is_inside(&self.path), "path", "the path must be a directory inside the repository"),
             (is_list(&self.files), "files", "a source has at most 16 Compose files"),
             (self.files.iter().all(is_inside), "files", "a Compose file must be inside the source's path"),
@@ -170,6 +258,10 @@ impl SourceSpec {
 
 fn is_text(text: &str) -> bool {
     text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control)
+}
+
+fn is_variable(name: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 fn is_printable(c: char) -> bool {
@@ -219,6 +311,10 @@ mod tests {
             ("branch", SourceSpec { branch: "--upload-pack=x".into(), ..valid.clone() }),
             ("branch", SourceSpec { branch: "a*".into(), ..valid.clone() }),
             ("branch", SourceSpec { branch: String::new(), ..valid.clone() }),
+            ("tag", SourceSpec { tag: Some("-v*".into()), ..valid.clone() }),
+            ("commit", SourceSpec { commit: Some("abc1234".into()), ..valid.clone() }),
+            ("accept", SourceSpec { accept: Some(String::new()), ..valid.clone() }),
+            ("variables", SourceSpec { variables: [("A B".into(), String::new())].into(), ..valid.clone() }),
             ("path", SourceSpec { path: "a/../..".into(), ..valid.clone() }),
             ("files", SourceSpec { files: vec!["../c.yaml".into()], ..valid.clone() }),
             ("interval_ms", SourceSpec { interval_ms: 999, ..valid.clone() }),

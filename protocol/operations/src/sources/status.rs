@@ -34,7 +34,7 @@ impl Commit {
 }
 
 /// Turns text from a repository or a server into one line of bounded length.
-pub(super) fn line(text: &str, chars_max: usize) -> String {
+pub(crate) fn line(text: &str, chars_max: usize) -> String {
     let words = text.split(|c: char| c.is_control() || c == ' ').filter(|word| !word.is_empty());
     let line = words.collect::<Vec<_>>().join(" ");
     match line.char_indices().nth(chars_max) {
@@ -69,6 +69,12 @@ pub struct Status {
     /// The number of the source's changes in the app's history that this status accounts for. If the history has
     /// more, another worker has made them.
     pub(super) changes: u32,
+    /// The first Compose file of the latest release.
+    pub(super) file: Option<String>,
+    /// The names of the source's variables at the latest release.
+    pub(super) variables: Vec<String>,
+    /// The app of the latest build.
+    pub(super) build: Option<String>,
 }
 
 impl Topic for Status {
@@ -85,6 +91,9 @@ pub(super) struct Head {
     pub stage: Stage,
     /// How many more refusals it takes until the commit is given up.
     pub tries_left: u32,
+    /// Since when the commit waits for an image, in ms since the Unix epoch, and for which one.
+    #[serde(default)]
+    pub waiting: Option<(u64, String)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +114,14 @@ pub(super) struct Release {
     pub revision: String,
     pub phase: Phase,
     pub warnings: Vec<String>,
+    #[serde(default)]
+    pub notes: Vec<String>,
+    /// Identifies what was deployed. `None` if the next commit must be deployed in any case.
+    #[serde(default)]
+    pub fingerprint: Option<u64>,
+    /// The release as a good state, once it is up and only a job can still fail it.
+    #[serde(default)]
+    pub up: Option<Good>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

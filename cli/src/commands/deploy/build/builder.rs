@@ -24,6 +24,16 @@ const TEMPORARY: &str = "rialto-build";
 /// The amount of a builder's last output in which to look for a known error.
 const LAST_OUTPUT_BYTES: usize = 4096;
 
+/// Whether the user wants the cluster to build.
+pub fn is_cluster_selected() -> bool {
+    env::var_os(VARIABLE).is_some_and(|named| named == "cluster")
+}
+
+/// Whether the cluster builds if [`Builder::find`] fails.
+pub fn may_use_cluster() -> bool {
+    is_cluster_selected() || env::var_os(VARIABLE).is_none_or(|named| named.is_empty())
+}
+
 /// An image in the builder's store.
 #[derive(Clone)]
 pub struct LocalImage {
@@ -57,7 +67,7 @@ impl Builder {
         for program in programs {
             let Some(kind) = NAMES.into_iter().find(|name| program.ends_with(name)) else {
                 return Err(Failure::usage(format!(
-                    "{VARIABLE} must be docker, podman or buildah, or the path of one"
+                    "{VARIABLE} must be docker, podman or buildah, or the path of one, or cluster"
                 )));
             };
             // This fails for a Docker client that has no engine.

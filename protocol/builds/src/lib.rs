@@ -1,0 +1,23 @@
+//! The decisions of image builds, which `rialto deploy`, sources and the building peer share. This crate has no I/O.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`services`] | Which services are built, and the names of their images |
+//! | `request` | A build as a client asks for it, and the digest of its inputs |
+//! | `ignore` | The rules of `.dockerignore` |
+//! | `dockerfile` | The images that a Dockerfile needs |
+//! | [`placement`] | The architecture and the machine of a build |
+//!
+//! # Invariants
+//!
+//! - An image that the cluster builds is named after its inputs, so unchanged inputs build nothing.
+
+mod dockerfile;
+mod ignore;
+pub mod placement;
+mod request;
+pub mod services;
+
+pub use dockerfile::Dockerfile;
+pub use ignore::Ignore;
+pub use request::{BuildEvent, BuildRequest, Directory, Project};

@@ -1,0 +1,109 @@
+//! Chooses the architecture of a build, and defines its task.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::model::constraint::{ARCHITECTURE, Constraint, oci_architecture, unmet};
+use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
+use rialto_protocol::model::{AppSpec, Executor, Machine, OnLost, Resources, Restart, ServiceSpec};
+use rialto_protocol::view::View;
+
+use crate::BuildRequest;
+
+/// The name of the only service of a build's app.
+pub const SERVICE: &str = "build";
+const RESERVED_CPU_MILLIS: u64 = 250;
+const RESERVED_BYTES: u64 = 256 << 20;
+/// The time after its deadline at which a machine ends a build by itself, in ms. The peer that waits may have failed.
+const LATE_MS: u64 = 120_000;
+
+fn architecture_of(machine: &Machine) -> Option<&str> {
+    let label = machine.labels.get(ARCHITECTURE).filter(|_| !matches!(machine.executor, Executor::None(_)))?;
+    Some(oci_architecture(label))
+}
+
+/// The most common architecture among the machines on which the service may run, or else among all.
+pub fn architecture(view: View<'_>, request: &BuildRequest) -> Result<String, String> {
+    let mut counts: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
+    for (_, machine, _) in view.open_machines() {
+        let Some(architecture) = architecture_of(machine) else { continue };
+        let count = counts.entry(architecture).or_default();
+        count.0 += usize::from(unmet(&request.constraints, &machine.name, &machine.labels).is_none());
+        count.1 += 1;
+    }
+    counts.retain(|name, _| request.architectures.is_empty() || request.architectures.iter().any(|one| one == name));
+    let most = counts.into_iter().min_by_key(|(_, count)| Reverse(*count));
+    most.map(|(name, _)| name.into()).ok_or_else(|| match request.architectures.first() {
+        Some(wanted) => format!("no machine of the architecture {wanted} is up"),
+        None => "no machine that runs containers is up".into(),
+    })
+}
+
+/// The peer that fetches the base images and stores the result. A peer stores only images that it can run.
+pub fn storing_peer(view: View<'_>, me: PeerId, architecture: &str) -> Option<PeerId> {
+    let able = view.open_machines().filter(|(_, machine, _)| architecture_of(machine) == Some(architecture));
+    able.map(|(peer, ..)| peer).min_by_key(|peer| *peer != me)
+}
+
+/// The attempts to find a machine for one build.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Search {
+    /// The machines on which the build was lost or could not start.
+    pub failed: Vec<String>,
+    /// Whether the preferred machine has not taken the task, so that all machines bid.
+    pub is_open: bool,
+}
+
+impl Search {
+    /// The constraints of the next attempt. They prefer the same machine for each build of an image, because that one
+    /// has its cache. Failed machines are tried again only if there is no other.
+    pub fn constraints(&self, view: View<'_>, repository: &str, architecture: &str) -> Vec<Constraint> {
+        let mut all =
+            vec![Constraint { label: Some(ARCHITECTURE.into()), equal: true, values: vec![architecture.into()] }];
+        let mut machines = Vec::from_iter(view.open_machines());
+        machines.retain(|(_, one, _)| architecture_of(one) == Some(architecture) && !self.failed.contains(&one.name));
+        if !machines.is_empty() && !self.failed.is_empty() {
+            all.push(Constraint { label: None, equal: false, values: self.failed.clone() });
+        }
+        machines.retain(|(_, machine, used)| {
+            let fits = |(name, amount)| used.get(name) + amount <= machine.capacity.get(name);
+            !self.is_open && [(CPU_MILLIS, RESERVED_CPU_MILLIS), (MEMORY_BYTES, RESERVED_BYTES)].into_iter().all(fits)
+        });
+        let rank = |name: &String| *blake3::hash(format!("{repository} {name}").as_bytes()).as_bytes();
+        let preferred = machines.into_iter().map(|(_, machine, _)| machine.name.clone()).max_by_key(rank);
+        all.extend(preferred.map(|name| Constraint { label: None, equal: true, values: vec![name] }));
+        all
+    }
+}
+
+/// The app of a build. `command` only waits for its input to end. Each image has a cache of its own, at `/cache`.
+pub fn task(request: &BuildRequest, command: Vec<String>, constraints: Vec<Constraint>) -> AppSpec {
+    let settings = &request.settings;
+    let mut service = ServiceSpec {
+        image: settings.builder.clone().unwrap_or_else(|| "host".into()),
+        replicas: 1,
+        restart: Restart::No,
+        on_lost: OnLost::Retry(0),
+        reservations: Resources::of(RESERVED_CPU_MILLIS, RESERVED_BYTES.min(settings.memory_bytes)),
+        constraints,
+        stop_grace_ms: Some(1_000),
+        command,
+        ..ServiceSpec::default()
+    };
+    service.limits.set(MEMORY_BYTES, settings.memory_bytes);
+    service.batch.deadline_ms = Some(settings.deadline_ms + LATE_MS);
+    let container = &mut service.container;
+    container.entrypoint = Some(Vec::new());
+    container.user = Some("0:0".into());
+    container.stdin_open = true;
+    container.stdin_once = true;
+    let mut options = container.options().clone();
+    options.build = true;
+    let cache = options.cache.get_or_insert_default();
+    cache.path = "/cache".into();
+    cache.key = format!("build {}", blake3::hash(request.repository.as_bytes()).to_hex());
+    container.set_options(options);
+    AppSpec { services: [(SERVICE.into(), service)].into(), single_run: true }
+}
