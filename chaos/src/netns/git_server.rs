@@ -74,14 +74,16 @@ impl GitServer {
     }
 
     pub fn push(&self) -> Result<()> {
-        self.git(&["push", &self.remote(), "main"]).map(drop)
+        // The server does not take chunked requests.
+        self.git(&["-c", "http.postBuffer=16m", "push", "--tags", &self.remote(), "main"]).map(drop)
     }
 
     fn remote(&self) -> String {
         self.url().replacen("://", &format!("://{}@", Self::LOGIN), 1)
     }
 
-    fn git(&self, arguments: &[&str]) -> Result<Output> {
+    /// Runs `git` in the clone.
+    pub fn git(&self, arguments: &[&str]) -> Result<Output> {
         let mut command = Command::new(self.enter.get_program());
         command.args(self.enter.get_args()).args([
             "GIT_CONFIG_GLOBAL=/dev/null",

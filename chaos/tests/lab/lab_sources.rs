@@ -5,6 +5,7 @@ use std::process::{Child, Stdio};
 
 use rialto_chaos::netns::{GitServer, Lab, Machine, run, run_within, until};
 use rialto_operations::sources::{SourceRow, SourceState};
+use rialto_protocol::api::Envelope;
 
 use crate::{TIMEOUT, cluster_of, in_namespace, live, require_lab, tool, wait_for_output};
 
@@ -164,4 +165,56 @@ fn a_source_over_ssh_has_only_the_rights_of_its_namespace() {
     fails_with(&["source", "update", "shop", "--interval", "1h"], "outside");
     machine.done(&["machine", "drain", machine.name()]).unwrap();
     wait_for_output("no task", machine, &["--namespace", "team", "ps"], |output| !output.stdout.contains("running"));
+}
+
+#[test]
+fn a_source_has_variables_stops_at_damage_and_can_be_held() {
+    let Some(lab) = cluster_of(1, 1) else { return };
+    let machine = lab.machine(0);
+    let server = GitServer::start(&lab, machine).unwrap();
+    // Without tasks, a commit is good at once.
+    let commit = |version: &str, volume: &str| {
+        let web = format!("{{image: host, scale: 0, command: ['{version}', 'u:$KEY@'], volumes: ['{volume}:/data']}}");
+        let id = server
+            .commit(version, &[("compose.yaml", &format!("services: {{web: {web}}}\nvolumes: {{{volume}: {{}}}}"))])
+            .unwrap();
+        server
+            .git(&["-c", "user.name=Ada", "-c", "user.email=ada@example.com", "tag", "-m", version, version])
+            .unwrap();
+        server.push().unwrap();
+        id
+    };
+    let source = |line: &str| machine.cli(&Vec::from_iter(["source"].into_iter().chain(line.split(' ')))).unwrap();
+    let gives = |line: &str, command: &str| {
+        source(line).ok().unwrap();
+        let app: Envelope<serde_json::Value> = machine.api("/v1/apps/shop").unwrap();
+        assert_eq!(
+            app.data["spec"]["services"]["web"]["command"],
+            serde_json::json!(Vec::from_iter(command.split(' ')))
+        );
+    };
+    let fails = |line: &str, text: &str| {
+        let output = source(line);
+        assert!(output.code != 0 && output.stderr.contains(text) && !output.stderr.contains("hunter2"), "{output:?}");
+    };
+    let first = commit("v1.9", "old");
+    for tag in ["v1.10", "v1.10rc1", "vendor"] {
+        commit(tag, "old");
+    }
+    let last = commit("v2.0-rc1", "new");
+    set_secret(&lab, "default", "login", GitServer::LOGIN);
+    set_secret(&lab, "default", "key", "hunter2\n");
+
+    gives(
+        &format!("add shop --repo {} --secret login --env-secret KEY=key --tag v*", server.url()),
+        "v1.10 u:hunter2@",
+    );
+    fails("update shop --env-rm KEY", "web would lose the value of command; set KEY");
+    gives(&format!("update shop --env KEY=plain --commit {first}"), "v1.9 u:plain@");
+    fails("update shop --branch main", "starts without the data that it has at /data");
+    source("pause shop").ok().unwrap();
+    fails("sync shop", "is paused");
+    gives(&format!("update shop --accept {}", &last[..7]), "v1.9 u:plain@");
+    gives("resume shop", "v2.0-rc1 u:plain@");
+    fails("update shop --env-rm KEY", "would lose the value");
 }

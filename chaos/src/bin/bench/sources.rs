@@ -1,9 +1,10 @@
-//! Measures the time from a push to a Git server until its rollout starts, and until the first task is replaced.
+//! Measures the time from a push to a Git server until its rollout starts, and until the first task is replaced. It
+//! also compares a push that is built with buildah alone.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use rialto_chaos::netns::{GitServer, Lab, until};
+use rialto_chaos::netns::{GitServer, Lab, Machine, run_within, until};
 use rialto_operations::sources::{SourceRow, SourceState};
 use rialto_protocol::api::{Rollouts, Tasks};
 
@@ -11,6 +12,18 @@ use crate::results::{Results, Target};
 
 const PEERS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
+const BUILT_APP: &str =
+    "services: {web: {build: ., stop_grace_period: 0s, x-rialto: {routes: [{host: shop.test, port: 80}]}}}";
+const DOCKERFILE: &str = r#"FROM scratch AS tools
+COPY busybox /bin/
+RUN ["/bin/busybox", "--install", "-s", "/bin"]
+FROM tools AS make
+COPY page /
+RUN cp /page /index.html
+FROM tools
+COPY --from=make /index.html /www/
+CMD ["httpd", "-f", "-h", "/www"]
+"#;
 
 /// The webhook arrives at a peer that does not poll.
 pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
@@ -49,12 +62,54 @@ pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
         started.push(began.elapsed().as_secs_f64() * 1000.0);
         until("a new task", TIMEOUT, || if newest().ok() > before { Ok(()) } else { Err("none yet".to_string()) })?;
         replaced.push(began.elapsed().as_secs_f64() * 1000.0);
-        until("the end of the rollout", TIMEOUT, || match first.api::<SourceRow>("/v1/sources/shop") {
-            Ok(row) if row.state == SourceState::Synced => Ok(()),
-            other => Err(format!("{other:?}")),
-        })?;
+        wait_until_synced(first)?;
     }
     results.add("git push begins → rollout starts, by webhook", "ms", started, Target::NearlyAllAtMost(3000.0));
     results.add("git push begins → old task stopped, and new one placed", "ms", replaced, Target::None);
+    measure_builds(results, &lab, &server, samples)
+}
+
+/// Both builders have a warm cache, because the first round does not count.
+fn measure_builds(results: &mut Results, lab: &Lab, server: &GitServer, samples: usize) -> Result<()> {
+    let first = lab.machine(0);
+    let work = server.repository().with_file_name("work");
+    std::fs::copy("/bin/busybox", work.join("busybox"))?;
+    let mut buildah = lab.machine(PEERS).inside("unshare");
+    buildah.args(["--mount", "buildah", "--storage-driver=overlay", "--root"]).arg(lab.folder().join("store"));
+    buildah.arg("--runroot").arg(lab.folder().join("run")).args(["build", "--layers", "--isolation=chroot"]).arg(&work);
+    let mut curl = lab.machine(PEERS).inside("curl");
+    curl.args(["-ks", "--noproxy", "*", "--connect-to", &format!("::{}:", first.address()), "https://shop.test/"]);
+    let mut alone = Vec::new();
+    let mut more = Vec::new();
+    for sample in 0..=samples {
+        let page = sample.to_string();
+        server
+            .commit("Change the page", &[("compose.yaml", BUILT_APP), ("Dockerfile", DOCKERFILE), ("page", &page)])?;
+        let began = Instant::now();
+        run_within(&mut buildah, TIMEOUT)?.ok()?;
+        let built = began.elapsed().as_secs_f64() * 1000.0;
+        let began = Instant::now();
+        server.push()?;
+        until("the new page", TIMEOUT, || {
+            // A busy client would slow the build down.
+            std::thread::sleep(Duration::from_millis(100));
+            let body = run_within(&mut curl, TIMEOUT).map_err(|error| error.to_string())?.stdout;
+            if body == page { Ok(()) } else { Err(body) }
+        })?;
+        alone.push(built);
+        more.push(began.elapsed().as_secs_f64() * 1000.0 - built);
+        wait_until_synced(first)?;
+    }
+    results.add("buildah alone, after a change of one line", "ms", alone.split_off(1), Target::None);
+    let target = Target::NearlyAllAtMost(5000.0);
+    results.add("git push begins → built version answers, beyond buildah alone", "ms", more.split_off(1), target);
+    Ok(())
+}
+
+fn wait_until_synced(at: &Machine) -> Result<()> {
+    until("the end of the rollout", TIMEOUT, || match at.api::<SourceRow>("/v1/sources/shop") {
+        Ok(row) if row.state == SourceState::Synced => Ok(()),
+        other => Err(format!("{other:?}")),
+    })?;
     Ok(())
 }
