@@ -86,7 +86,7 @@ mod tests {
                 "node_modules node_modules/a",
                 "a/node_modules node_modules2 #a x",
             ),
-            ("*.md\n!README.md", "a.md b.md/c", "README.md docs/a.md amd"),
+            ("*.md\n!README.md", "a.md b.md/c", "README.md notes/a.md amd"),
             ("**/*.log\na/**/z\n**.pyc", "x.log a/b/x.log a/z a/b/c/z a/b.pyc", "az b/z"),
             ("*\n! ./src/app\nsrc/app/key", ".git/HEAD src src/other src/app/key", "src/app src/app/main"),
             ("te?t\n[a-c]1\n[^a]2\nc++\n\\[id\\]", "text b1 b2 c++ [id]", "te/t d1 a2 cc i"),
