@@ -124,6 +124,7 @@ mod lab_volume_moves;
 mod lab_volume_presence;
 mod lab_volumes;
 mod lab_workload_identity;
+mod readme;
 mod registry;
 mod replicas;
 mod scripted_faults;
