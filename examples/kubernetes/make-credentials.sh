@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes the keys, certificates and kubeconfig files of the control plane into a new directory. Needs openssl.
+# Writes the keys, certificates and kubeconfig files of the cluster into a new directory. Needs openssl.
 set -euo pipefail
 
 (($# == 1)) || { echo "usage: $0 DIR" >&2; exit 2; }
@@ -43,8 +43,15 @@ END
 }
 
 certificate ca /CN=kubernetes-ca
-signed apiserver /CN=apiserver -addext subjectAltName=DNS:apiserver -addext extendedKeyUsage=serverAuth
+# Pods know the API servers by the address and the names of the Service `kubernetes`.
+names=DNS:apiserver,IP:10.96.0.1$(printf ,DNS:%s kubernetes{,.default{,.svc{,.cluster.local}}})
+signed apiserver /CN=apiserver -addext "subjectAltName=$names" -addext extendedKeyUsage=serverAuth
+signed kubelet-client /O=system:masters/CN=apiserver -addext extendedKeyUsage=clientAuth
+cat kubelet-client.{crt,key} >kubelet-client.pem
+rm kubelet-client.{crt,key}
 openssl ecparam -name prime256v1 -genkey -noout -out service-account.key
 kubeconfig admin /O=system:masters/CN=admin 127.0.0.1
 kubeconfig scheduler /CN=system:kube-scheduler apiserver
 kubeconfig controller-manager /CN=system:kube-controller-manager apiserver
+# Fewer rights would protect nothing, because a node's task can change every object through the etcd API.
+kubeconfig node /O=system:masters/CN=node apiserver

@@ -1,19 +1,30 @@
-# A Node without a kubelet, and a Deployment. The controller manager creates the Pods and the scheduler binds them to the
-# Node. Nothing runs them.
-apiVersion: v1
-kind: Node
-metadata: {name: placeholder}
-status:
-  capacity: {cpu: "4", memory: 8Gi, pods: "110"}
----
+# Web servers that answer with the names of their pod and node, and a Service in front of them.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: web}
 spec:
-  replicas: 2
+  replicas: 3
   selector: {matchLabels: {app: web}}
   template:
     metadata: {labels: {app: web}}
     spec:
-      containers: [{name: web, image: nginx}]
-      tolerations: [{operator: Exists}]  # A Node without a kubelet is tainted as not ready.
+      containers:
+        - name: web
+          image: localhost/demo:1
+          command: [catatonit, --, sh, -c, 'echo "$HOSTNAME on $NODE" | tee /tmp/index.html; exec httpd -f -h /tmp']
+          env: [{name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
+          readinessProbe: {httpGet: {port: 80}, periodSeconds: 2, timeoutSeconds: 5}
+          resources: {requests: {cpu: 50m}, limits: {memory: 64Mi}}
+      topologySpreadConstraints:
+        - topologyKey: rialto/machine
+          labelSelector: {matchLabels: {app: web}}
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor  # A dead machine does not count.
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec:
+  selector: {app: web}
+  ports: [{port: 80}]

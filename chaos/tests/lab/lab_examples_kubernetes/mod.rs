@@ -1,5 +1,8 @@
 //! `examples/kubernetes` on three peers: the control plane stores its objects through Rialto's etcd API, and keeps
-//! working when the machine of the active controller manager or scheduler dies.
+//! working when the machine of the active controller manager or scheduler dies. `cluster` adds the nodes.
+
+mod cluster;
+mod remains;
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -29,7 +32,7 @@ impl Drop for Watch {
 impl Kubectl {
     fn command(&self, lab: &Lab, arguments: &[&str]) -> Command {
         let mut command = lab.machine(self.at).inside(&self.program);
-        command.env("HOME", lab.folder()).env("KUBECONFIG", lab.folder().join("credentials/admin.conf"));
+        command.env("HOME", lab.folder()).env("KUBECONFIG", lab.folder().join("kube-credentials/admin.conf"));
         command.args(arguments);
         command
     }
@@ -47,10 +50,10 @@ impl Kubectl {
         self.until(lab, arguments, |printed| Some(printed.to_owned()))
     }
 
-    /// Applies the example's objects with this many replicas. Waits until the controller manager has created the Pods and
+    /// Applies `placeholder.yaml` with this many replicas. Waits until the controller manager has created the Pods and
     /// the scheduler has bound them.
     fn apply(&self, lab: &Lab, replicas: usize) {
-        let objects = fs::read_to_string(example("kubernetes/objects.yaml")).unwrap();
+        let objects = include_str!("placeholder.yaml");
         let file = app_file(lab, "objects", &objects.replace("replicas: 2", &format!("replicas: {replicas}")));
         self.done(lab, &["apply", "-f", &file.to_string_lossy()]);
         let are_bound = |nodes: &str| (nodes == vec!["placeholder"; replicas].join(" ")).then_some(());
@@ -107,10 +110,11 @@ fn kubectl_works_before_and_after_a_machine_dies() {
     if !images::import(&lab, &["kubernetes"]) {
         return;
     }
-    let credentials = lab.folder().join("credentials");
+    let credentials = lab.folder().join("kube-credentials");
     run(&example("kubernetes/make-credentials.sh").to_string_lossy(), &[&credentials]).unwrap();
     let file = example("kubernetes/compose.yaml");
     let mut deploy = lab.machine(0).cli_command(&["deploy", "--detach", "-f", &file.to_string_lossy()]);
+    deploy.args(["scheduler", "controller-manager"]);
     run_within(deploy.env("KUBE_CREDENTIALS", &credentials), SLOW).unwrap().ok().unwrap();
     let mut kubectl = Kubectl { program, at: 0 };
     kubectl.apply(&lab, 2);
