@@ -10,7 +10,7 @@ use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use super::Kubectl;
 use super::remains::{self, KernelSettings};
 use crate::readme::{Readme, shell};
-use crate::slow::{SLOW, wait_for};
+use crate::slow::wait_for;
 use crate::{TIMEOUT, require_lab, tool};
 
 struct Cluster {
@@ -64,6 +64,13 @@ impl Cluster {
     fn machine_of(&self, pod: &Pod) -> usize {
         let name = self.field(&format!("node/{}", pod.node), ".metadata.labels.rialto/machine");
         self.lab.index_of(&name).unwrap()
+    }
+
+    /// Waits until exactly the nodes 1 to `count` exist and accept pods. A taint goes a moment after a node is ready.
+    fn wait_for_nodes(&self, count: usize) {
+        let wanted: String = (1..=count).map(|slot| format!("node-{slot},")).collect();
+        let columns = "jsonpath={range .items[*]}{.metadata.name}{.spec.taints},{end}";
+        self.kubectl.until(&self.lab, &["get", "nodes", "-o", columns], |nodes| (nodes == wanted).then_some(()));
     }
 
     /// One request for the pods that are ready and not being deleted.
@@ -126,6 +133,7 @@ impl Cluster {
 
     fn check_scaling(&self) {
         self.follow("Add nodes");
+        self.wait_for_nodes(4);
         self.shell("kubectl scale deployment/web --replicas 6");
         self.serves(6, 4);
         self.follow("Remove nodes");
@@ -166,6 +174,7 @@ fn pods_run_on_nodes_that_scale_and_leave_nothing_behind() {
     let mounts = remains::mounts(&cluster.lab);
     cluster.follow("Start the cluster");
     settings.assert_unchanged();
+    cluster.wait_for_nodes(3);
     cluster.follow("Run pods");
     cluster.check_pods();
     cluster.check_api_access();
@@ -179,6 +188,7 @@ fn pods_run_on_nodes_that_scale_and_leave_nothing_behind() {
 fn a_deployment_returns_to_full_strength_after_a_machine_dies() {
     let Some(mut cluster) = Cluster::new() else { return };
     cluster.follow("Start the cluster");
+    cluster.wait_for_nodes(3);
     cluster.follow("Run pods");
     // The worst case: the controller that must replace the pod dies with it.
     let dead = cluster.kubectl.machine_of_leader(&cluster.lab, "controller-manager");
@@ -190,6 +200,8 @@ fn a_deployment_returns_to_full_strength_after_a_machine_dies() {
     cluster.kubectl.at = (dead + 1) % 3;
     cluster.lab.die(dead).unwrap();
     let died = Instant::now();
+    cluster.kubectl.done(&cluster.lab, &["label", "--overwrite", "--request-timeout=10s", "service/web", "mark=after"]);
+    println!("the API accepted a write after {:.1?}", died.elapsed());
     let mut answered = died;
     let mut silence = Duration::ZERO;
     cluster.wait_for("a new pod", || {
@@ -205,14 +217,13 @@ fn a_deployment_returns_to_full_strength_after_a_machine_dies() {
 
     // The pod network follows the node to its new address.
     cluster.lab.revive(dead).unwrap();
-    let is_untainted = |taints: &str| taints.is_empty().then_some(());
-    cluster.kubectl.until(&cluster.lab, &["get", &node, "-o", "jsonpath={.spec.taints}"], is_untainted);
+    cluster.wait_for_nodes(3);
     assert_ne!(cluster.field(&node, ".status.addresses[0].address"), address);
     cluster.shell("kubectl scale deployment/web --replicas 4");
     cluster.serves(4, 3);
 
     cluster.shell("rialto restart kube.node");
-    cluster.shell(&format!("kubectl wait --for condition=Ready --timeout {SLOW:?} nodes --all"));
+    cluster.wait_for_nodes(3);
     cluster.shell("kubectl scale deployment/web --replicas 6");
     cluster.serves(6, 3);
 }
@@ -224,13 +235,18 @@ fn kubernetes_and_spark_work_within_their_quotas() {
     let Some(spark) = Readme::open("spark") else { return };
     cluster.follow("Share the machines with Spark");
     cluster.follow("Start the cluster");
+    cluster.wait_for_nodes(3);
     cluster.follow("Run pods");
     cluster.shell("rialto scale kube.node=4; export RIALTO_NAMESPACE=spark");
     spark.run(&cluster.lab, 0, "spark");
+    // The page counts twice, and the quota has room for one count at a time.
+    let counted = shell(&cluster.lab, 0, "rialto wait --timeout 14m spark.count");
+    let log = cluster.shell("rialto logs spark.count 2>&1");
+    assert_eq!(counted.code, 0, "{}\n{log}", counted.stderr);
+    assert!(log.contains("word the 345") && log.contains("executors 2"), "{log}");
+    println!("Spark counted twice in {:.1?}", counted.took);
     cluster.shell("export RIALTO_NAMESPACE=kube");
     cluster.check_pods();
-    let log = cluster.shell("rialto --namespace spark wait spark.count; rialto --namespace spark logs spark.count");
-    assert!(log.contains("word the 345") && log.contains("executors 2"), "{log}");
 
     // The machines have room for all these tasks, but the quotas do not.
     cluster.shell("rialto --namespace spark scale spark.master=5");

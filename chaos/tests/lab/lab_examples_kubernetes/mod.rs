@@ -2,7 +2,7 @@
 //! working when the machine of the active controller manager or scheduler dies. `cluster` adds the nodes.
 
 mod cluster;
-mod remains;
+pub mod remains;
 
 use std::fs::{self, File};
 use std::path::PathBuf;
