@@ -24,7 +24,9 @@ busybox=$(command -v busybox) || skip "busybox is missing: apt-get install busyb
 
 work=$(mktemp -d)
 machine=
-trap '[[ -z $machine ]] || kill -9 "$machine" 2>/dev/null || true; rm -rf --one-file-system "$work"' EXIT
+# A test that leaves something outside $work redefines this.
+clean_up() { :; }
+trap '[[ -z $machine ]] || kill -9 "$machine" 2>/dev/null || true; clean_up; rm -rf --one-file-system "$work"' EXIT
 trap 'exit 130' INT TERM
 
 # Unpacks packages into a directory, which appears only when it is complete.
@@ -108,6 +110,31 @@ give_programs() {
       cp -L -n "$library" "$root$library"
     done
   done
+}
+
+# Usage: give_peer_system ROOT SCRIPT PROGRAM...
+# Creates a root without swap that can run peers and these programs. It boots into a script of this directory.
+give_peer_system() {
+  local root=$1 name path
+  mkdir -p "$root"/{dev,etc,proc,run,sys,tmp,usr/bin,usr/sbin,var/lib,mnt}
+  give_busybox "$root"
+  give_modules "$root" net lib drivers/net/veth.ko drivers/net/vxlan fs/overlayfs
+  for name in ip nft "${@:3}"; do
+    path=$(command -v "$name") || skip "$name is missing; run scripts/setup"
+    give_programs "$root" "$path"
+    # The peers need the real programs.
+    rm -f "$root/bin/$name"
+  done
+  give_programs "$root" "$built/rialtod"
+  strip "$root/usr/bin/rialtod"
+  ln "$root/usr/bin/rialtod" "$root/usr/bin/rialto"
+  echo 'root:x:0:0:root:/root:/bin/sh' >"$root/etc/passwd"
+  echo 'root:x:0:' >"$root/etc/group"
+  echo '127.0.0.1 localhost guest' >"$root/etc/hosts"
+  : >"$root/etc/resolv.conf"
+  : >"$root/etc/no-swap"
+  cp "$guest/init" "$root/sbin/init"
+  cp "$guest/$2" "$root/usr/sbin/checks"
 }
 
 # Usage: emulate QEMU_OPTION...
