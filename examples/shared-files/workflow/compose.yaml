@@ -19,7 +19,7 @@ services:
       - --latency-wait=90
       # Snakemake appends the path of the job's script, which is among the shared files.
       - --cluster-sync-submit-cmd=rialto run -T --rm --service primes.job --cpus {threads} -- sh
-    volumes: ["shared:/shared:nocopy", "/usr/bin/rialto:/usr/bin/rialto:ro"]
+    volumes: ["shared:/shared:nocopy", "${CLI_PATH:-/usr/bin/rialto}:/usr/bin/rialto:ro"]
     x-rialto: {api: deployer}
   job:
     <<: *template

@@ -10,7 +10,7 @@ python3 -m pip install --quiet --no-compile --target "$root/usr/local/lib/python
 printf '#!/bin/sh\nexec python3 -m snakemake "$@"\n' >"$root/usr/local/bin/snakemake"
 chmod 755 "$root/usr/local/bin/snakemake"
 # The image's user cannot write bytecode, so each job would compile these modules again.
-chroot "$root" python3 -c 'import snakemake.cli, snakemake.workflow'
+chroot "$root" python3 -m compileall -q /usr/local/lib/python3.11
 chroot "$root" useradd --create-home --uid 1000 snakemake
 config=(--config.cmd snakemake --config.user snakemake --config.workingdir /home/snakemake
   --config.env PATH=/usr/local/bin:/usr/bin:/bin --config.env LANG=C.UTF-8)
