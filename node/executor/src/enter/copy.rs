@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2, readlinkat};
-use nix::sys::stat::{Mode, UtimensatFlags, fchmod, futimens, mkdirat, umask, utimensat};
+use nix::sys::stat::{Mode, SFlag, UtimensatFlags, fchmod, futimens, mkdirat, mknodat, umask, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, fchownat, linkat, mkfifoat, symlinkat, unlinkat};
 use rialto_data::api::ErrorCode;
@@ -32,10 +32,15 @@ pub enum Owners {
     Root,
     /// They keep the owner and modification time from the archive.
     Kept,
+    /// Like `Kept`, for the content of a whole volume. It may be the storage of a nested container runtime, whose
+    /// layers record deleted files as whiteouts and opaque directories.
+    Volume,
 }
 
 /// Flags that locate an entry without opening or following it.
 const LOCATE: OFlag = OFlag::O_PATH.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
+/// Begins the names of the attributes of overlay file systems.
+const OVERLAY_MARKS: &str = "trusted.overlay.";
 /// The maximum directory depth.
 const DEPTH_MAX: usize = 256;
 /// The most hard-linked files to track. Further links are archived as separate files.
@@ -72,13 +77,14 @@ struct ArchiveWriter<'a> {
     archive: Builder<FrameWriter<'a>>,
     /// The first archived path of each hard-linked file, by device and inode.
     links: BTreeMap<(u64, u64), PathBuf>,
-    keeps_holes: bool,
+    /// The archive of a volume keeps holes, whiteouts and the other marks of overlay file systems.
+    is_volume: bool,
 }
 
 impl<'a> ArchiveWriter<'a> {
-    fn new(connection: &'a mut Connection, keeps_holes: bool) -> Self {
+    fn new(connection: &'a mut Connection, is_volume: bool) -> Self {
         let writer = FrameWriter { connection, held: Vec::with_capacity(FRAME_BYTES_MAX) };
-        Self { archive: Builder::new(writer), links: BTreeMap::new(), keeps_holes }
+        Self { archive: Builder::new(writer), links: BTreeMap::new(), is_volume }
     }
 
     /// Sends the end marker, if all entries were added.
@@ -108,7 +114,13 @@ impl<'a> ArchiveWriter<'a> {
             let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
             return self.add_dir(&File::from(openat(dir, name, flags, Mode::empty())?), as_path, depth + 1);
         }
-        if metadata.nlink() > 1 {
+        if self.is_volume && kind.is_char_device() && metadata.rdev() == 0 {
+            header.set_device_major(0)?;
+            header.set_device_minor(0)?;
+            return self.archive.append_data(&mut header, as_path, io::empty());
+        }
+        // A link to a skipped entry could not be extracted.
+        if metadata.nlink() > 1 && (kind.is_file() || kind.is_symlink() || kind.is_fifo()) {
             let id = (metadata.dev(), metadata.ino());
             if let Some(first) = self.links.get(&id) {
                 header.set_entry_type(EntryType::Link);
@@ -135,7 +147,7 @@ impl<'a> ArchiveWriter<'a> {
             }
             header.set_size(now.len());
             self.add_attributes(&file)?;
-            if self.keeps_holes
+            if self.is_volume
                 && let Some(map) = SparseMap::of(&file, now.len())?
             {
                 return map.append(&mut self.archive, header, as_path, &file);
@@ -166,7 +178,7 @@ impl<'a> ArchiveWriter<'a> {
 
     /// Adds the next entry's extended attributes as PAX records, in the format of GNU tar and image layers.
     fn add_attributes(&mut self, file: &File) -> io::Result<()> {
-        let attributes = xattr::read(file)?;
+        let attributes = xattr::read_if(file, if self.is_volume { is_volume_attribute } else { xattr::is_copied })?;
         if attributes.is_empty() {
             return Ok(());
         }
@@ -174,6 +186,10 @@ impl<'a> ArchiveWriter<'a> {
             attributes.into_iter().map(|(name, value)| (format!("SCHILY.xattr.{name}"), value)).collect();
         self.archive.append_pax_extensions(named.iter().map(|(name, value)| (name.as_str(), value.as_slice())))
     }
+}
+
+fn is_volume_attribute(name: &str) -> bool {
+    xattr::is_copied(name) || name.starts_with(OVERLAY_MARKS)
 }
 
 /// Builds the header of an entry without content.
@@ -220,7 +236,7 @@ pub fn write(
     let mut dated = Vec::new();
     tar_entries::read_sparse(&mut archive, |member, map, content| {
         let Some(to) = target(&member.path)? else {
-            return match owners == Owners::Kept && member.kind.is_dir() && dir == Path::new(".") {
+            return match owners != Owners::Root && member.kind.is_dir() && dir == Path::new(".") {
                 true => set_metadata(root, owners, &member).map_err(|error| at("/", error)),
                 false => Ok(()),
             };
@@ -237,7 +253,7 @@ pub fn write(
         }
         written.map_err(unwritable)?;
         let is_dated_later = member.kind.is_dir() || member.kind.is_symlink();
-        if owners == Owners::Kept && is_dated_later && dated.len() < DATED_MAX {
+        if owners != Owners::Root && is_dated_later && dated.len() < DATED_MAX {
             dated.push((to.clone(), TimeSpec::new(member.date.0, member.date.1)));
         }
         if let Some(left) = &mut room {
@@ -252,7 +268,7 @@ pub fn write(
         let _ = above(root, to)
             .and_then(|(dir, name)| Ok(utimensat(&dir, name, time, time, UtimensatFlags::NoFollowSymlink)?));
     }
-    match archive.read_past_end && owners == Owners::Kept {
+    match archive.read_past_end && owners != Owners::Root {
         true => Err(failed(ErrorCode::Invalid, "the archive is truncated: its end marker is missing")),
         false => Ok(()),
     }
@@ -267,9 +283,15 @@ fn over_limit() -> Failed {
 /// Sets the owner, extended attributes, mode and time, in an order in which no step undoes another.
 fn set_metadata(made: &impl AsFd, owners: Owners, member: &TarEntry) -> io::Result<()> {
     own(made, owners, member)?;
-    xattr::write(made, &member.attributes)?;
+    let attributes = || member.attributes.iter().map(|(name, value)| (name.as_str(), value.as_slice()));
+    if owners == Owners::Volume && attributes().any(|(name, _)| name.starts_with(OVERLAY_MARKS)) {
+        // This fails on a file system that cannot store the marks.
+        xattr::replace(made, attributes().filter(|(name, _)| is_volume_attribute(name)))?;
+    } else {
+        xattr::write(made, &member.attributes)?;
+    }
     fchmod(made.as_fd(), Mode::from_bits_truncate(member.mode & 0o7777))?;
-    if owners == Owners::Kept && !member.kind.is_dir() {
+    if owners != Owners::Root && !member.kind.is_dir() {
         let time = TimeSpec::new(member.date.0, member.date.1);
         futimens(made.as_fd(), &time, &time)?;
     }
@@ -379,6 +401,11 @@ fn put(
             let made = mkfifoat(&dir, name, Mode::from_bits_truncate(member.mode & 0o777));
             umask(before);
             made?;
+            own(&openat(&dir, name, LOCATE, Mode::empty())?, owners, member)
+        }
+        EntryType::Char if owners == Owners::Volume && member.device == (0, 0) => {
+            clear(&dir, name)?;
+            mknodat(&dir, name, SFlag::S_IFCHR, Mode::empty(), 0)?;
             own(&openat(&dir, name, LOCATE, Mode::empty())?, owners, member)
         }
         other => Err(io::Error::new(io::ErrorKind::Unsupported, format!("cannot copy an entry of type {other:?}"))),

@@ -112,7 +112,7 @@ fn unpack(volume: &Path, staging: &Path, room: Option<u64>, connection: &mut Con
         mounts::set_metadata(&now, None, &new).map_err(&wrong)?;
     }
     let replaced = || tree_size(&volume.join(DATA)).map_or(0, |size| size.bytes);
-    copy::write(&new, "/", Owners::Kept, room.map(|room| room.saturating_add(replaced())), connection)
+    copy::write(&new, "/", Owners::Volume, room.map(|room| room.saturating_add(replaced())), connection)
 }
 
 fn swap(volume: &Path, staging: &Path) -> io::Result<()> {

@@ -356,6 +356,12 @@ async fn a_backup_preserves_links_holes_and_attributes() {
     attribute(&lies.join("a"), "user.line", b"one\ntwo");
     attribute(&lies.join(&long), "user.folder", b"yes");
     attribute(&lies.join("tool"), "security.capability", CAPABILITIES);
+    attribute(&lies.join(&long), "trusted.overlay.opaque", b"y");
+    for (name, device) in [("whiteout", 0), ("device", nix::sys::stat::makedev(1, 5))] {
+        use nix::sys::stat::{Mode, SFlag, mknod};
+        mknod(&lies.join(name), SFlag::S_IFCHR, Mode::empty(), device).unwrap();
+        fs::hard_link(lies.join(name), lies.join(format!("{name}2"))).unwrap();
+    }
     let (archive, failed) = Copy::open(&peer, Open::Read { path: "/".into() }).await.end().await;
     assert_eq!(failed, None);
     assert_eq!(peer.run(with("rm -r /srv/*")).await.0, 0);
@@ -371,6 +377,9 @@ async fn a_backup_preserves_links_holes_and_attributes() {
     assert_eq!(of("tool").mode() & 0o7777, 0o4755);
     assert_eq!(attribute_of(&lies.join("b"), "user.line"), b"one\ntwo");
     assert_eq!(attribute_of(&lies.join(&long), "user.folder"), b"yes");
+    assert_eq!(attribute_of(&lies.join(&long), "trusted.overlay.opaque"), b"y");
+    assert_eq!(["whiteout", "whiteout2"].map(|name| (of(name).mode(), of(name).rdev())), [(0o020_000, 0); 2]);
+    assert!(!lies.join("device").exists() && !lies.join("device2").exists());
     assert_eq!(attribute_of(&lies.join("tool"), "security.capability"), CAPABILITIES);
     peer.close().await;
 }
