@@ -2,14 +2,16 @@
 //! sometimes just as a machine dies. No task may be signalled while one that must end before it still exists. A
 //! start must then restore the replica counts of a stopped app.
 //!
-//! Some seeds of the random workload end with this phase. [`run`] performs it alone on a new cluster.
+//! Some seeds of the random workload end with this phase. [`run`] performs it alone on a new cluster, where some
+//! seeds replace a dependency by a mount of its files.
 
 use std::collections::BTreeSet;
 
 use rialto_protocol::base::ids::{ChangeId, ClaimId};
-use rialto_protocol::event::{ClientRequest, Request, ServiceAction};
+use rialto_protocol::event::{ClientRequest, Description, Request, ServiceAction};
 use rialto_protocol::model::access::Scope;
-use rialto_protocol::model::{AppSpec, Condition, ServiceSpec};
+use rialto_protocol::model::filesystem::Filesystem;
+use rialto_protocol::model::{AppSpec, Condition, Executor, ServiceSpec};
 
 use crate::executor::{Container, Phase as ContainerPhase};
 use crate::injected_bug::InjectedBug;
@@ -21,6 +23,7 @@ use crate::test_cluster::service;
 use crate::world::World;
 
 const APP: &str = "layered";
+const MOUNTS: &str = "mount=*";
 /// The pairs of services of which the first must end before the second.
 const ORDER: [(&str, &str); 4] = [("worker", "api"), ("api", "db"), ("worker", "db"), ("db", "agent")];
 /// The number of tasks in the app.
@@ -34,17 +37,35 @@ const TICKET: u64 = u64::MAX - 2;
 
 /// Runs the phase on a new cluster of 3 to 5 machines. Returns the violations.
 pub fn run(seed: u64, plant: Option<InjectedBug>, trace: bool) -> Vec<Violation> {
-    run_alone(seed, plant, trace, |_| (), World::exercise_stop_order)
+    run_alone(seed, plant, trace, allow_mounts, World::exercise_stop_order)
 }
 
-fn layered() -> AppSpec {
+/// Lets all machines mount file systems and assign virtual addresses. Call it before they start.
+pub fn allow_mounts(world: &mut World) {
+    for machine in &mut world.machines {
+        let allows = vec![MOUNTS.into()];
+        machine.own = Some(Description { allows, executor: Executor::Container, ..machine.description() });
+    }
+}
+
+/// With `by_mount`, `api` needs `db` only as its file server.
+fn layered(by_mount: bool) -> AppSpec {
     let after = |other: &str, replicas| ServiceSpec {
         depends_on: [(other.to_string(), Condition::ServiceStarted)].into(),
         ..service(replicas, 10)
     };
     let mut agent = service(1, 10);
     (agent.container.network.shared_with, agent.container.network.sidecar) = (Some("db".into()), true);
-    let services = [("db", service(1, 10)), ("agent", agent), ("api", after("db", 2)), ("worker", after("api", 3))];
+    let mut api = after("db", 2);
+    if by_mount {
+        let mut share = Filesystem::default();
+        share.kind = "nfs".into();
+        share.device = format!("db.{APP}.rialto.internal:/");
+        share.path = "/share".into();
+        api.container.mounts.filesystems.push(share);
+        api.depends_on.clear();
+    }
+    let services = [("db", service(1, 10)), ("agent", agent), ("api", api), ("worker", after("api", 3))];
     AppSpec { services: services.map(|(name, service)| (name.to_string(), service)).into(), single_run: false }
 }
 
@@ -58,7 +79,9 @@ impl World {
         }
         let (at, victim) = (phase.any_machine(), phase.any_machine());
         let (change, author, app) = (ChangeId(phase.rng.bytes()), "trial".to_string(), APP.to_string());
-        phase.send(at, Request::Deploy { change, author: author.clone(), app: app.clone(), spec: layered() });
+        let can_mount = phase.world.machines.iter().all(|machine| machine.description().allows == [MOUNTS]);
+        let spec = layered(can_mount && seed.is_multiple_of(2));
+        phase.send(at, Request::Deploy { change, author: author.clone(), app: app.clone(), spec });
         if !phase.wait(WITHIN_MS, |phase| running(phase.world).len() == TASKS) {
             return false;
         }

@@ -15,6 +15,7 @@ mod drains;
 mod duties;
 mod failover;
 mod fair_share;
+mod file_servers;
 mod finished;
 mod floating;
 mod followed_images;

@@ -80,7 +80,7 @@ fn remove(cluster: &mut TestCluster) {
 
 #[test]
 fn tasks_stop_in_order_under_random_operations() {
-    check_seeds(run, 1..=12, false);
+    check_seeds(run, 1..=24, false);
     let is_caught =
         |seed| run(seed, InjectedBug::named("jump-gates"), false).iter().any(|one| one.promise == STOP_ORDER);
     assert!((1..=4).any(is_caught));

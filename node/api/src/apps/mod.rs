@@ -346,7 +346,7 @@ impl Shared {
         let spec = spec.clone();
         let Some((service, why)) = self.read(move |view| view.unallowed_folder(&spec)).await? else { return Ok(()) };
         let problem = Problem::new(ErrorCode::Unplaceable, why).at(format!("spec.services.{service}.container.mounts"));
-        Err(problem.hint("allow the bind mount with 'allow' in a machine's rialtod.toml"))
+        Err(problem.hint("allow the mount with 'allow' in a machine's rialtod.toml"))
     }
 
     /// Sends a document change to the brain and waits for the reply.

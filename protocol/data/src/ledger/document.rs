@@ -118,6 +118,8 @@ pub struct Document {
     pub deleted: bool,
     /// The services that recent changes removed, oldest first.
     removed: Vec<(String, Arc<ServiceSpec>)>,
+    /// The exports of services that recent changes unmounted, each with its client, oldest first.
+    removed_mounts: Vec<(String, crate::model::filesystem::Filesystem)>,
     /// The outcomes of finished tasks, by service and slot: the highest attempt of the newest revision seen.
     pub outcomes: Outcomes,
     /// Replaces `outcomes` while the document is compact.
@@ -186,6 +188,7 @@ impl Document {
             spec: Arc::default(),
             deleted: false,
             removed: Vec::new(),
+            removed_mounts: Vec::new(),
             outcomes: BTreeMap::new(),
             only_outcome: None,
             cursors: BTreeMap::new(),

@@ -1,5 +1,7 @@
 //! File systems that a machine mounts for a task, such as NFS exports, and the options of other mounts.
 
+use std::net::Ipv4Addr;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -7,6 +9,10 @@ use super::container::{OPTIONS_MAX, VALUE_BYTES_MAX, path_fault};
 
 /// The types of file system that a volume's `driver_opts` may name.
 pub const TYPES: [&str; 7] = ["nfs", "nfs4", "cifs", "smb3", "ext4", "xfs", "btrfs"];
+/// The ailment of a task that has been killed and cannot end.
+#[doc(hidden)]
+pub const HANGS: &str = "the task cannot end, because it waits for a file system or a device; restore its file server \
+                         or restart its machine";
 /// Options that name another server or device. They would bypass the machine's `allow` setting.
 const REDIRECTING_OPTIONS: [&str; 13] = [
     "addr",
@@ -66,6 +72,26 @@ impl Filesystem {
             _ => return None,
         };
         Some(server.trim_matches(['[', ']'])).filter(|server| !server.is_empty())
+    }
+
+    /// The app and the service that are the server, if its name is `SERVICE.APP.rialto.internal`.
+    #[doc(hidden)]
+    pub fn serving_service(&self) -> Option<(&str, &str)> {
+        let name = self.server()?.trim_end_matches('.').strip_suffix(".rialto.internal")?;
+        let (service, app) = name.split_once('.')?;
+        (!app.contains('.') && app != "machine").then_some((app, service))
+    }
+
+    /// The address that the task's machine has found for [`Self::serving_service`].
+    #[doc(hidden)]
+    pub fn service_address(&self) -> Option<Ipv4Addr> {
+        self.options.iter().find_map(|option| option.strip_prefix("addr=")?.parse().ok())
+    }
+
+    /// Sets that address in a task's copy of the file system. An app cannot have this option.
+    #[doc(hidden)]
+    pub fn set_service_address(&mut self, address: Ipv4Addr) {
+        self.options.push(format!("addr={address}"));
     }
 
     /// Whether an option has a comma. Only an SMB password may, and there it is doubled.
@@ -162,6 +188,20 @@ mod tests {
         assert_eq!((nfs.ask().as_str(), nfs.server()), ("mount=nfs:[fd00::1]:/films", Some("fd00::1")));
         assert_eq!(nfs.fault(), None);
         assert_eq!(filesystem("cifs", "//nas/films", "guest").server(), Some("nas"));
+    }
+
+    #[test]
+    fn only_the_full_name_of_a_service_refers_to_it() {
+        for (server, expected) in [
+            ("nfs.files.rialto.internal", Some(("files", "nfs"))),
+            ("nfs.files.rialto.internal.", Some(("files", "nfs"))),
+            ("nfs", None),
+            ("nfs.files", None),
+            ("m1.machine.rialto.internal", None),
+            ("nfs.files.other.ns.rialto.internal", None),
+        ] {
+            assert_eq!(filesystem("nfs", &format!("{server}:/"), "hard").serving_service(), expected, "{server}");
+        }
     }
 
     #[test]

@@ -75,6 +75,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_TRUST, Flag("x-rialto.follow_image", |one| one.options().follow_image_ms.is_some()), None),
         (PROTOCOL_TRUST, Flag("x-rialto.user_namespace", |one| one.container.options().user_namespace), None),
         (PROTOCOL_TRUST, Flag("a build in the cluster", |one| one.container.options().build), None),
+        (PROTOCOL_TRUST, Flag("a service as the server in driver_opts", mounts_service), None),
         (PROTOCOL_TRUST, Flag("x-rialto.accept", accepts_findings), None),
         (PROTOCOL_TRUST, FirstOf(route_option), None),
         (PROTOCOL_TRUST, Flag("a drill", |one| one.container.options().drill.is_some()), None),
@@ -137,6 +138,10 @@ fn has_docker_api(service: &ServiceSpec) -> bool {
 
 fn has_extended_port(service: &ServiceSpec) -> bool {
     service.ports.iter().any(|port| !port.is_plain())
+}
+
+fn mounts_service(service: &ServiceSpec) -> bool {
+    service.container.mounts.filesystems.iter().any(|filesystem| filesystem.serving_service().is_some())
 }
 
 fn has_comma_in_password(service: &ServiceSpec) -> bool {

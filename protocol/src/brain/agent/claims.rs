@@ -18,7 +18,7 @@ use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::env::{Env, Signal};
-use crate::brain::rules::{self, HOST_IMAGE};
+use crate::brain::rules::{self, HOST_IMAGE, file_servers};
 use crate::brain::state::State;
 use crate::brain::volumes::{self, volume_limit};
 use crate::effect::Effect;
@@ -104,6 +104,7 @@ impl Agent {
         let unfit = own.and_then(|machine| rules::unfit_for_namespace(env, &solicit.app, machine));
         let unfit = unfit.or_else(|| decline_shared_network(env, &solicit.app, &solicit.service));
         let unfit = unfit.or_else(|| decline_for_disk(env, &solicit.app, &solicit.service));
+        let unfit = unfit.or_else(|| file_servers::absent_server(env, &solicit.app, &solicit.service));
         let unfit = unfit.or_else(|| decline_for_copies(env, solicit));
         let unfit = unfit.or_else(|| self.decline_spare(solicit));
         let stranded = || rules::stranded_image(env, &solicit.app, &solicit.service);
@@ -409,7 +410,9 @@ impl Agent {
         if let Some(first) = claim.ports.first() {
             port_variable::assign(&mut spec, award.network_mode, &award.ports, listens(first));
         }
-        for_replica(env, award, spec)
+        let mut spec = for_replica(env, award, spec);
+        file_servers::resolve(env, &mut spec);
+        spec
     }
 }
 

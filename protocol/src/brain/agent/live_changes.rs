@@ -19,6 +19,7 @@ impl Agent {
         if !env.dirty.take_specs() {
             return;
         }
+        self.leave_lost_servers(env);
         self.permits.review_by(env.cx.now().ms);
         self.resizes.due_ms = Some(env.cx.now().ms);
         let (mut claims, mut specs, mut once) = (Vec::new(), Vec::new(), Vec::new());

@@ -24,6 +24,7 @@
 //! - `stop`: stops tasks, after a drain period where one is configured.
 //! - `open_requests`: extends that period until the requests from proxies have ended.
 //! - `order`: holds back a stop until the task's dependents have ended.
+//! - `file_servers`: stops the clients of a file server before it.
 //! - `budget`, `permits`: keep voluntary stops within the disruption budgets of their services.
 //! - `shared_network`: places and stops the tasks that join the network namespace of another.
 //! - `repair`: derives the specs of running tasks that were lost with a damaged ledger.
@@ -46,6 +47,7 @@ mod claims;
 mod container;
 mod cpu;
 mod disk;
+mod file_servers;
 mod finished;
 mod frameworks;
 mod gangs;

@@ -1,4 +1,4 @@
-//! Stops tasks in order: each ends before its dependencies and its sidecars.
+//! Stops tasks in order: each ends before its dependencies, its file servers and its sidecars.
 //!
 //! The machine of a dependency holds back its stop while a dependent task is about to end on any machine. The task
 //! stays `running` meanwhile, so it keeps its name and its traffic. The machine decides this from its own ledger, so it
@@ -8,10 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Agent;
+use super::file_servers::clients_at_risk;
 use super::machine::drains;
 use crate::base::ids::{AppId, ClaimId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::env::Env;
+use crate::brain::rules::file_servers;
 use crate::brain::rules::stop_order::{self, is_ordered, is_outdated, is_unwanted, outlasts_owner};
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
@@ -79,7 +81,7 @@ pub(super) fn may_wait(env: &Env, why: StopReason) -> bool {
 }
 
 /// The longest time that a task of a service takes to stop, in ms.
-fn stop_ms(service: &ServiceSpec) -> u64 {
+pub(super) fn stop_ms(service: &ServiceSpec) -> u64 {
     service.stop_ms().saturating_add(MARGIN_MS)
 }
 
@@ -97,7 +99,11 @@ impl Agent {
         };
         let Some(document) = env.state.documents().get(&claim.task.app) else { return false };
         let is_needed = |service: &ServiceSpec| stop_order::needs(service).any(|name| name == claim.task.service);
-        let is_concerned = || self.is_sidecar(&id) || document.known_services().any(|(_, service)| is_needed(service));
+        let is_concerned = || {
+            self.is_sidecar(&id)
+                || document.known_services().any(|(_, service)| is_needed(service))
+                || !clients_at_risk(env, document, &claim.task.service, why).is_empty()
+        };
         if !is_ordered(document) || !is_concerned() {
             return false;
         }
@@ -214,16 +220,22 @@ impl Agent {
     }
 
     /// Whether a claim on any machine is stopping, or will be told to.
-    fn is_ending(&self, env: &Env, document: &Document, claim: &Claim) -> bool {
+    pub(super) fn is_ending(&self, env: &Env, document: &Document, claim: &Claim) -> bool {
         claim.state == ClaimState::Stopping
             || self.order.held.contains_key(&claim.id)
             || is_unwanted(env, document, claim)
     }
 
+    /// Whether a claim must leave its machine because of a drain or a shutdown.
+    pub(super) fn is_drained(&self, env: &Env, entry: &ClaimEntry) -> bool {
+        env.state.is_draining(&entry.owner) && !self.switches.is_delayed(&entry.claim.task)
+    }
+
     /// Examines the dependents of a service whose tasks stop for the reason `why`.
     fn dependents(&self, env: &Env, document: &Document, name: &str, why: StopReason) -> Dependents {
         let is_drain = is_drain(env, why);
-        let mut found = Dependents { are_ending: false, limit_ms: 0 };
+        let clients_ms = self.clients_end_within(env, document, name, why);
+        let mut found = Dependents { are_ending: clients_ms.is_some(), limit_ms: clients_ms.unwrap_or(0) };
         let mut handover_ms = 0;
         for dependent in stop_order::dependents_of(document, name) {
             let Some(service) = document.known_service(dependent) else { continue };
@@ -236,8 +248,7 @@ impl Agent {
                 continue;
             }
             let is_ending = |entry: &ClaimEntry| {
-                let is_drained = is_drain && env.state.is_draining(&entry.owner);
-                let is_leaving = is_drained && !self.switches.is_delayed(&entry.claim.task);
+                let is_leaving = is_drain && self.is_drained(env, entry);
                 !entry.claim.state.has_ended()
                     && env.peers.members().state(&entry.owner) <= State::Suspect
                     && (self.is_ending(env, document, &entry.claim) || is_leaving)
@@ -284,9 +295,13 @@ impl Agent {
         }
     }
 
-    /// Whether a global task depends on a live task of this machine that is not global. It then cannot stop last.
+    /// Whether a global task depends on a live task of this machine that is not global, or may mount the files of
+    /// one. It then cannot stop last.
     pub(super) fn needs_local_task(&self, env: &Env, claim: &Claim) -> bool {
         let Some(document) = env.state.documents().get(&claim.task.app) else { return false };
+        if document.known_service(&claim.task.service).is_some_and(file_servers::is_client) {
+            return true;
+        }
         let mut needed: BTreeSet<&str> = stop_order::dependencies_of(&document.spec, &claim.task.service);
         needed.retain(|name| document.spec.services.get(*name).is_some_and(|one| one.mode != Mode::Global));
         let is_needed =

@@ -20,6 +20,7 @@ use crate::ledger::index::ClaimEntry;
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::LocalClaim;
+use crate::model::filesystem::HANGS;
 use crate::model::{Claim, ClaimState, Health, TaskSpec};
 use crate::wire::{OVER_DISK_LIMIT, StopReason};
 
@@ -117,6 +118,9 @@ impl Agent {
             }
             TaskReport::Running { image_digest, started_at, health, ailment } => {
                 match (claim.health, health) {
+                    _ if stopping && ailment.as_deref() == Some(HANGS) => {
+                        env.note_in(&claim.task.app.namespace, "stop-order", claim.task.to_string(), HANGS);
+                    }
                     // Keep the stop reason, which is more informative.
                     _ if stopping => {}
                     // A daemon that has just started has no check output yet, so keep the earlier reason.

@@ -8,6 +8,7 @@
 //! - `slots`: the slots that a service needs, and the machines that they are tied to.
 //! - `terms`: the contents of solicitations and awards.
 //! - `stop_order`: which services must end before which.
+//! - `file_servers`: which tasks mount the files of which service.
 //! - `images`: the images that a service needs, and whether a machine can provide them.
 //! - `holds`: the capacity that is held for starving tasks, and which other tasks may use it.
 //! - `restarts`: which attempts of a task count as restarts.
@@ -19,6 +20,7 @@ mod architecture;
 mod budgets;
 mod copies;
 mod disk;
+pub(super) mod file_servers;
 mod filter;
 pub(crate) mod holds;
 mod images;

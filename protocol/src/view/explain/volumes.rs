@@ -133,7 +133,11 @@ impl View<'_> {
         let refused: Vec<(&String, Vec<String>)> = asks
             .filter(|(_, asks)| machines.iter().all(|machine| unallowed(asks, &machine.allows).is_some()))
             .collect();
-        refused.first().map(|(first, _)| {
+        refused.first().map(|(first, asks)| {
+            let mut missing = machines.iter().filter_map(|machine| unallowed(asks, &machine.allows));
+            if let Some(ask) = missing.find(|ask| ask.starts_with("mount=")) {
+                return (first.to_string(), format!("no machine allows the mounts of {first}, which needs {ask}"));
+            }
             let says = |machine: &&Machine| {
                 let shown: Vec<&str> = machine.allows.iter().filter_map(|allow| allow.strip_prefix("bind=")).collect();
                 let shown = if shown.is_empty() { "no bind mounts".into() } else { shown.join(", ") };
@@ -145,7 +149,7 @@ impl View<'_> {
             said.truncate(MACHINES_MAX);
             said.extend((more > 0).then(|| format!("and {more} more machines")));
             let wants = crate::api::listed(refused.iter().map(|(name, asks)| {
-                let folders: Vec<&str> = asks.iter().filter_map(|ask| ask.strip_prefix("bind=")).collect();
+                let folders: Vec<&str> = asks.iter().map(|ask| ask.strip_prefix("bind=").unwrap_or(ask)).collect();
                 format!("{name} ({})", folders.join(", "))
             }));
             (first.to_string(), format!("no machine allows the bind mounts of {wants}: {}", said.join("; ")))
