@@ -464,7 +464,7 @@ impl TaskDir {
 
     /// Removes the files that only a running task needs. The log and the exit record stay.
     pub fn clear(&self) {
-        for dir in ["upper", "work", "volumes", "api", "step"] {
+        for dir in ["upper", "work", "volumes", "api", "step", "names"] {
             let _ = remove_tree(&self.0.join(dir));
         }
         let _ = fs::remove_file(self.docker_socket());

@@ -66,7 +66,7 @@ pub fn free_space(data: &Path) -> [u64; 2] {
 /// A task's writable layers and its own volumes. Its shipped content consists of links to an image.
 fn task_bytes(dir: &TaskDir) -> u64 {
     let volumes = entries(&dir.volumes()).filter(|one| !one.file_name().to_string_lossy().starts_with(SHIPPED_PREFIX));
-    let layers = ["upper", "work", "step"].map(|name| dir.path().join(name));
+    let layers = ["upper", "work", "step", "names"].map(|name| dir.path().join(name));
     volumes.map(|volume| volume.path()).chain(layers).map(|path| bytes_in(&path)).sum()
 }
 

@@ -40,7 +40,6 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
     for (key, field) in [
         ("read_only", &mut container.read_only),
         ("init", &mut container.init),
-        ("privileged", &mut container.privileged),
         ("tty", &mut container.tty),
         ("stdin_open", &mut container.stdin_open),
     ] {

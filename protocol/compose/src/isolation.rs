@@ -1,4 +1,4 @@
-//! Parses the keys that weaken a container's isolation: `security_opt`, and `pid`, `ipc`, `uts` and `cgroup`.
+//! Parses the keys that weaken a container's isolation: `privileged`, `security_opt`, `pid`, `ipc`, `uts` and `cgroup`.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,11 @@ use crate::model::host_namespace::HostNamespace;
 
 /// Removes these keys from a service's entries and stores their values in `container`.
 pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str, container: &mut Container) {
+    if let Some(entry) = level.remove("privileged") {
+        container.privileged = reader.value(&entry.value, &join(path, "privileged"), switch).unwrap_or_default();
+        // Nested containers would inherit `no-new-privileges`. `security_opt` can still ask for it.
+        container.gains_privileges = container.privileged;
+    }
     if let Some(entry) = level.remove("security_opt") {
         security(reader, entry.value, &join(path, "security_opt"), container);
     }

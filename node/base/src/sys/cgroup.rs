@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 /// Where the host mounts its hierarchies.
 pub const ROOT: &str = "/sys/fs/cgroup";
-/// The controllers that limit tasks and account for their usage.
-const CONTROLLERS: [&str; 4] = ["cpu", "memory", "pids", "io"];
+/// The controllers that limit tasks and account for their usage. Nested runtimes also require `cpuset`.
+const CONTROLLERS: [&str; 5] = ["cpu", "memory", "pids", "io", "cpuset"];
 
 /// The cgroup hierarchies of this machine.
 pub struct Hierarchies {
@@ -45,6 +45,12 @@ impl Hierarchies {
             let listed = fs::read_to_string(v2.join("cgroup.controllers")).ok()?;
             listed.split_ascii_whitespace().any(|name| name == controller).then_some(v2)
         })
+    }
+
+    /// Returns the mount points of the v1 hierarchies.
+    #[doc(hidden)]
+    pub fn v1_mounts(&self) -> impl Iterator<Item = &Path> {
+        self.v1.iter().map(|(at, _)| at.as_path())
     }
 
     /// Returns whether the machine uses only cgroup v2.
@@ -270,7 +276,7 @@ mod tests {
         hierarchies.hold("/rialto/peer/task").unwrap();
 
         let written = |path: &str| fs::read_to_string(at(path).join("cgroup.subtree_control")).ok();
-        assert_eq!(written("").as_deref(), Some("+pids +io"), "only the missing controllers");
+        assert_eq!(written("").as_deref(), Some("+pids +io +cpuset"), "only the missing controllers");
         assert_eq!(written("rialto").as_deref(), Some("cpu memory pids\n"), "nothing was missing");
         assert_eq!(written("rialto/peer").as_deref(), Some("+cpu +memory +pids"), "it waits for other writers");
         assert!(at("rialto/peer/task").is_dir());

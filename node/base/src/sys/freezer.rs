@@ -48,11 +48,15 @@ impl Freezer {
     }
 }
 
-/// Thaws a cgroup whose processes are to be killed. With v1, they would otherwise never exit.
+/// Thaws a cgroup whose processes are to be killed, and those below it. With v1, they would otherwise never exit.
 pub fn release(hierarchies: &Hierarchies, cgroup: &str) {
-    for dir in hierarchies.paths(cgroup).filter(|dir| dir.join(V1_FILE).exists()) {
-        // A failure shows when the cgroup cannot be removed.
-        let _ = Freezer { dir, is_v2: false }.set(false);
+    let mut open: Vec<PathBuf> = hierarchies.paths(cgroup).collect();
+    while let Some(dir) = open.pop() {
+        if dir.join(V1_FILE).exists() {
+            open.extend(fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path()));
+            // A failure shows when the cgroup cannot be removed.
+            let _ = Freezer { dir, is_v2: false }.set(false);
+        }
     }
 }
 

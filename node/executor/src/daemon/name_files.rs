@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::net::Ipv4Addr;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -27,6 +27,10 @@ use crate::daemon::supervisor::Supervisor;
 const DIRECTORY: &str = "names";
 /// The line of `hosts` after which the tasks of the app follow.
 const SIBLINGS: &str = "# The tasks of this app\n";
+/// The line that ends them. The task may append its own.
+const SIBLINGS_END: &str = "# End of the tasks of this app\n";
+/// The largest file that the daemon reads back, because a task can write to it.
+const FILE_BYTES_MAX: u64 = 4 << 20;
 const LOCALHOST: &str = "127.0.0.1 localhost\n::1 localhost ip6-localhost\n";
 /// The maximum length of the `search` line, in bytes. musl ignores a longer one.
 const SEARCH_BYTES_MAX: usize = 254;
@@ -86,7 +90,7 @@ impl Supervisor {
             true => {
                 let others = siblings.get(&claim).map_or("", |lines| &**lines);
                 let host = of_host("hosts").ok().filter(|text| !text.is_empty()).unwrap_or_else(|| LOCALHOST.into());
-                format!("{host}\n{own}{SIBLINGS}{others}")
+                format!("{host}\n{own}{SIBLINGS}{others}{SIBLINGS_END}")
             }
             false => format!("{LOCALHOST}{own}"),
         };
@@ -102,7 +106,7 @@ fn copy_names(owner: Plan, to: &Path, plan: &mut Plan) -> io::Result<()> {
     let from: PathBuf = owner.names.unwrap_or(owner.etc);
     fs::write(to.join("hostname"), format!("{}\n", owner.hostname))?;
     for name in NAME_FILES.into_iter().filter(|name| *name != "hostname") {
-        fs::copy(from.join(name), to.join(name))?;
+        fs::write(to.join(name), read_back(&from.join(name))?)?;
     }
     plan.hostname = owner.hostname;
     Ok(())
@@ -173,13 +177,25 @@ fn search_line<'a>(domains: impl Iterator<Item = &'a String>) -> String {
     if line.contains(' ') { line + "\n" } else { String::new() }
 }
 
-/// Replaces the end of a `hosts` file in place, because the container has the file itself mounted.
+/// Reads a file that a task may have changed.
+fn read_back(path: &Path) -> io::Result<String> {
+    let text = io::read_to_string(open(path, false)?.take(FILE_BYTES_MAX + 1))?;
+    if text.len() as u64 > FILE_BYTES_MAX { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(text) }
+}
+
+/// Opens a file without waiting for a lease that the task holds on it.
+fn open(path: &Path, writes: bool) -> io::Result<File> {
+    File::options().read(true).write(writes).custom_flags(nix::libc::O_NONBLOCK).open(path)
+}
+
+/// Replaces the siblings in a `hosts` file in place, because the container has the file itself mounted.
 fn replace_siblings(path: &Path, lines: &str) -> io::Result<()> {
-    let before = fs::read_to_string(path)?;
+    let before = read_back(path)?;
     let Some(start) = before.rfind(SIBLINGS).map(|at| at + SIBLINGS.len()) else { return Ok(()) };
+    let end = before[start..].find(SIBLINGS_END).map_or(before.len(), |length| start + length);
     // Blank lines cover the old entries, so that a reader never sees a part of one.
-    let padding = "\n".repeat((before.len() - start).saturating_sub(lines.len()));
-    File::options().write(true).open(path)?.write_all_at(format!("{lines}{padding}").as_bytes(), start as u64)
+    let padding = "\n".repeat((end - start).saturating_sub(lines.len()));
+    open(path, true)?.write_all_at(format!("{lines}{padding}{}", &before[end..]).as_bytes(), start as u64)
 }
 
 #[cfg(test)]
@@ -215,6 +231,21 @@ mod tests {
         }
         let many = format!("search {}\n", ["a-rather-long-name.example.test"; 20].join(" "));
         assert!(resolv_conf(&spec("", address), &many).lines().all(|line| line.len() <= SEARCH_BYTES_MAX));
+    }
+
+    #[test]
+    fn an_update_of_the_siblings_keeps_the_lines_of_the_task_and_refuses_a_huge_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("hosts");
+        fs::write(&path, format!("{SIBLINGS}{SIBLINGS_END}192.0.2.9 own\n")).unwrap();
+        for lines in ["192.0.2.1 web-1\n192.0.2.22 web-2\n", "192.0.2.3 web-1\n"] {
+            replace_siblings(&path, lines).unwrap();
+            let text = fs::read_to_string(&path).unwrap();
+            let entries: String = text.split_inclusive('\n').filter(|line| line.starts_with('1')).collect();
+            assert_eq!(entries, format!("{lines}192.0.2.9 own\n"));
+        }
+        open(&path, true).unwrap().set_len(1 << 36).unwrap();
+        assert_eq!(replace_siblings(&path, "").unwrap_err().kind(), io::ErrorKind::FileTooLarge);
     }
 
     #[test]

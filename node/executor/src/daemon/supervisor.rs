@@ -2,6 +2,7 @@
 //! the shim until the task exits.
 
 mod archive;
+mod ending;
 mod images;
 mod launch;
 mod network;
@@ -34,7 +35,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use self::images::TaskImages;
-use super::adopt::conclude;
 use super::block_volumes::BlockVolumes;
 use super::config::Config;
 use super::etc::HostEtc;
@@ -335,8 +335,10 @@ impl Supervisor {
         let _watch = self.parent_cgroups.watch();
         let mut stuck_at: Option<Instant> = None;
         let plan = self.dir(claim).read_plan().ok();
-        // Steps may take long, and must not hold up the starts of other tasks.
-        permit = permit.filter(|_| plan.as_ref().is_none_or(|plan| plan.step_images.is_empty()));
+        // Steps and file servers may take long, and must not hold up the starts of other tasks.
+        let is_slow =
+            plan.iter().any(|plan| !plan.step_images.is_empty() || !plan.container.mounts.filesystems.is_empty());
+        permit = permit.filter(|_| !is_slow);
         let spare_cgroup = plan.as_ref().filter(|plan| plan.is_spare()).map(|plan| plan.cgroup.clone());
         if let Some(cgroup) = spare_cgroup.clone() {
             self.guard_against(claim, cgroup);
@@ -360,7 +362,7 @@ impl Supervisor {
         let exit = loop {
             tokio::select! {
                 received = shim.receive() => match received {
-                    Ok(Some(Response::State { state: State::Ended { exit } })) => break exit,
+                    Ok(Some(Response::State { state: State::Ended { exit } })) => break Some(exit),
                     Ok(Some(Response::State { state: State::Starting })) => {}
                     Ok(Some(Response::State { state: State::Running { started_at, digest } })) => {
                         // Only a task that this daemon has started holds a permit.
@@ -387,7 +389,7 @@ impl Supervisor {
                         (archiving, log_end) = (Some(self.archive_closed_files(claim)), end);
                     }
                     Ok(Some(_)) => {}
-                    Ok(None) | Err(_) => break self.conclude(claim).await,
+                    Ok(None) | Err(_) => break None,
                 },
                 () = sleep_until(report_at.unwrap_or_else(Instant::now)), if report_at.is_some() => {
                     self.report_start(claim, &mut report_at, &runs).await;
@@ -441,11 +443,15 @@ impl Supervisor {
                 }
                 () = sleep_until(stuck_at.unwrap_or_else(Instant::now)), if stuck_at.is_some() => {
                     warn!(%claim, "the shim did not stop its task in time; killing the shim");
-                    break self.conclude(claim).await;
+                    break None;
                 }
             }
         };
         drop(permit);
+        let exit = match exit {
+            Some(exit) => exit,
+            None => self.conclude(claim, runs.clone()).await,
+        };
         self.memory_guard.forget(claim);
         self.report_start(claim, &mut report_at, &runs).await;
         self.end(claim, &exit, &stop_requests).await;
@@ -472,14 +478,7 @@ impl Supervisor {
         prepared
     }
 
-    /// Determines how a task ended when its shim cannot report it.
-    pub async fn conclude(&self, claim: ClaimId) -> Exit {
-        let (dir, hierarchies) = (self.dir(claim), self.hierarchies.clone());
-        let concluded = self.runtime.spawn_blocking(move || conclude(&dir, &hierarchies)).await;
-        concluded.unwrap_or_else(|error| Exit::failed(error.to_string()))
-    }
-
-    async fn end(self: &Arc<Self>, claim: ClaimId, exit: &Exit, stop_requests: &watch::Receiver<StopRequest>) {
+    pub async fn end(self: &Arc<Self>, claim: ClaimId, exit: &Exit, stop_requests: &watch::Receiver<StopRequest>) {
         self.report_change(claim, Phase::Ended, exit.report()).await;
         self.config.deadlines.forget(&claim);
         if let Some(network) = &self.config.network {

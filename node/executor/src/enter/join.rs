@@ -155,6 +155,8 @@ fn bind(program: &Program, spec: &oci::Spec, is_build: bool) -> io::Result<()> {
         // SAFETY: the request takes no pointer.
         Errno::result(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) }).map_err(failed("terminal"))?;
     }
+    // SAFETY: the call only marks descriptors as close-on-exec.
+    unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
     let system = create_syscall();
     for limit in process.rlimits().iter().flatten() {
         system.set_rlimit(limit).map_err(|error| io::Error::other(format!("cannot set resource limits: {error}")))?;
@@ -164,10 +166,12 @@ fn bind(program: &Program, spec: &oci::Spec, is_build: bool) -> io::Result<()> {
     let groups: Vec<libc::gid_t> = program.user.groups.clone();
     // SAFETY: the length matches the list.
     Errno::result(unsafe { libc::setgroups(groups.len(), groups.as_ptr()) }).map_err(failed("groups"))?;
-    let profile = spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref());
-    // An exec session never gains privileges, even if the container's own programs may. The flag is also needed to load
-    // a seccomp filter without capabilities. A builder runs in a session, and its steps may use `sudo`.
-    if !is_build || program.user.uid != 0 {
+    let mut profile = spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref());
+    // A builder runs in a session, and its steps may use `sudo`.
+    if process.no_new_privileges() != Some(true) || is_build && program.user.uid == 0 {
+        // Without `no_new_privs`, loading a filter needs a capability.
+        profile.take().map_or(Ok(()), load_profile)?;
+    } else {
         set_no_new_privs().map_err(failed("no-new-privileges"))?;
     }
     // SAFETY: the call takes only flags.
@@ -202,16 +206,16 @@ fn bind(program: &Program, spec: &oci::Spec, is_build: bool) -> io::Result<()> {
         let _ = unsafe { signal(signal_, SigHandler::SigDfl) };
     }
     sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None).map_err(failed("signal mask"))?;
-    // SAFETY: the call only marks descriptors as close-on-exec.
-    unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
     if program.has_reaper {
         set_child_subreaper(true).map_err(failed("subreaper"))?;
     }
-    if let Some(profile) = profile {
-        libcontainer::seccomp::initialize_seccomp(profile)
-            .map_err(|error| io::Error::other(format!("cannot load the seccomp filter: {error}")))?;
-        // A custom profile may forbid further filters. Unknown calls then fail with the profile's own error.
-        let _ = Filter::for_profile(profile).map(|filter| filter.load());
-    }
+    profile.map_or(Ok(()), load_profile)
+}
+
+fn load_profile(profile: &oci::LinuxSeccomp) -> io::Result<()> {
+    libcontainer::seccomp::initialize_seccomp(profile)
+        .map_err(|error| io::Error::other(format!("cannot load the seccomp filter: {error}")))?;
+    // A custom profile may forbid further filters. Unknown calls then fail with the profile's own error.
+    let _ = Filter::for_profile(profile).map(|filter| filter.load());
     Ok(())
 }

@@ -19,13 +19,13 @@ use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::Pidfd;
 use rialto_node_task::dir::{Plan, TaskDir};
 use rialto_node_task::limits::{PERIOD_US, cpu_quota_us, cpu_shares, cpu_weight};
-use rialto_node_task::mounts::PreparedMounts;
+use rialto_node_task::mounts::{Mounted, PreparedMounts};
 use rialto_node_task::passwd::User;
 use rialto_node_task::userns::Users;
 
 use super::compiled_profile::Filters;
 use super::hook_output::HookOutput;
-use super::hybrid_cgroups::HybridCgroups;
+use super::hybrid_cgroups::{HybridCgroups, within_named};
 use super::program::Program;
 use super::unknown_calls::Filter;
 use super::{apparmor, cdi, compiled_profile, device_bpf, mount_table, spec};
@@ -91,7 +91,8 @@ pub fn create(
     streams: Streams,
 ) -> Result<Created, ContainerError> {
     set_network(plan)?;
-    let mut oci_config = describe(plan, hierarchies, root, prepared, users, process)?;
+    let console = plan.container.tty.then(|| nix::unistd::ttyname(&streams.stdout).ok()).flatten();
+    let mut oci_config = describe(plan, hierarchies, root, prepared, users, process, console.as_deref())?;
     // Exec sessions read this copy to apply the same restrictions.
     dir.write_oci_config(&oci_config)?;
     let working_dir = defer_working_dir(&mut oci_config, prepared);
@@ -142,10 +143,25 @@ pub fn create(
         }
         Ok(Created { container, release })
     };
-    let Some((cgroups, limits)) = hybrid.zip(limits) else { return build() };
-    let created = cgroups.within(build)??;
-    cgroups.limit(&limits)?;
-    Ok(created)
+    let build_limited = || {
+        let Some((cgroups, limits)) = hybrid.zip(limits) else { return build() };
+        let created = cgroups.within(build)??;
+        cgroups.limit(&limits)?;
+        Ok(created)
+    };
+    match can_nest(plan) {
+        true => within_named(hierarchies, &plan.cgroup, build_limited)?,
+        false => build_limited(),
+    }
+}
+
+/// Whether a task can create cgroups below its own.
+pub fn can_nest(plan: &Plan) -> bool {
+    plan.container.privileged || adds_capability(plan, "SYS_ADMIN")
+}
+
+fn adds_capability(plan: &Plan, capability: &str) -> bool {
+    plan.container.cap_add.iter().any(|name| name == capability || name == "ALL")
 }
 
 /// Removes the working directory from `config` and returns it, if root cannot enter it. The library enters it as root.
@@ -193,15 +209,15 @@ fn lend_sys_admin(config: &mut oci::Spec) -> bool {
 
 /// Restricts device access on cgroup v2, where the library does not. Call it before the container starts.
 ///
-/// If the kernel rejects the BPF program, a container without `MKNOD` may still run: it has only its own device files.
+/// If the kernel rejects the BPF program, a container that has only its own device files may still run.
 pub fn restrict_devices(plan: &Plan, hierarchies: &Hierarchies) -> Result<(), ContainerError> {
     let Some(cgroup) = hierarchies.alone(&plan.cgroup, "devices").filter(|_| !plan.container.privileged) else {
         return Ok(());
     };
-    let makes_devices = plan.container.cap_add.iter().any(|name| name == "MKNOD" || name == "ALL");
+    let has_other_devices = adds_capability(plan, "MKNOD") || plan.mounts.iter().any(Mounted::has_devices);
     match device_bpf::attach(&cgroup, &spec::device_rules(&plan.container)?) {
-        Err(error) if makes_devices => {
-            let why = "the task has the capability MKNOD, but this kernel cannot restrict its device access";
+        Err(error) if has_other_devices => {
+            let why = "the task has MKNOD or a mount from /dev, but this kernel cannot restrict its device access";
             Err(io::Error::new(error.kind(), format!("{why}: {error}")).into())
         }
         _ => Ok(()),
@@ -229,6 +245,7 @@ fn describe(
     prepared: &PreparedMounts,
     users: Option<&Users>,
     process: Process,
+    console: Option<&Path>,
 ) -> Result<oci::Spec, ContainerError> {
     use oci::LinuxNamespaceType as Namespace;
     let own = spec::namespaces(&plan.container).map(|kind| oci::LinuxNamespaceBuilder::default().typ(kind).build());
@@ -281,7 +298,7 @@ fn describe(
         .version("1.0.2")
         .root(oci::RootBuilder::default().path(root).readonly(plan.container.read_only).build()?)
         .hostname(&plan.hostname)
-        .mounts(mount_table::prepare(plan, hierarchies, root, prepared, users)?)
+        .mounts(mount_table::prepare(plan, hierarchies, root, prepared, users, console)?)
         .process(first_process(plan, process)?)
         .linux(linux)
         .build()?;

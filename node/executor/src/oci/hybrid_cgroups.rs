@@ -15,6 +15,9 @@ use rialto_node_base::sys::cgroup::{Hierarchies, ROOT};
 
 use super::device_bpf;
 
+/// Begins the name of a v1 hierarchy without a controller.
+const NAMED: &str = "name=";
+
 /// The cgroups of one task.
 pub struct HybridCgroups<'a> {
     hierarchies: &'a Hierarchies,
@@ -30,32 +33,53 @@ struct Move {
     home: File,
 }
 
+impl Move {
+    /// The moves in the hierarchies that have a chosen controller or name.
+    fn all(hierarchies: &Hierarchies, cgroup: &Path, is_chosen: fn(&&str) -> bool) -> Option<Vec<Self>> {
+        let mut moves = Vec::new();
+        for line in fs::read_to_string("/proc/self/cgroup").ok()?.lines() {
+            let (controllers, home) = line.split_once(':')?.1.split_once(":/")?;
+            let Some(top) = controllers.split(',').find(is_chosen).and_then(|name| hierarchies.of(name)) else {
+                continue;
+            };
+            let home = File::options().write(true).open(top.join(home).join("tasks")).ok()?;
+            moves.push(Move { task: top.join(cgroup), home });
+        }
+        Some(moves)
+    }
+}
+
+/// Calls `action` while the shim is in the task's cgroups.
+fn visit<T>(moves: &[Move], action: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    let result = moves.iter().try_for_each(|to| write(&to.task.join("tasks"), "0")).and_then(|()| action());
+    moves.iter().try_for_each(|back| (&back.home).write_all(b"0"))?;
+    result
+}
+
+/// Calls `create`, whose new processes are in the task's cgroup of hierarchies such as `name=systemd`. The library
+/// ignores those on any host, so cgroups that the task creates there would outlive it.
+pub fn within_named<T>(hierarchies: &Hierarchies, cgroup: &str, create: impl FnOnce() -> T) -> io::Result<T> {
+    let moves = Move::all(hierarchies, Path::new(cgroup.trim_start_matches('/')), |name| name.starts_with(NAMED));
+    visit(&moves.unwrap_or_default(), || Ok(create()))
+}
+
 impl<'a> HybridCgroups<'a> {
     /// Returns `None` on other hosts, and if the shim could not return to its own cgroups.
     pub fn of(hierarchies: &'a Hierarchies, cgroup: &'a str) -> Option<Self> {
         let (v2, cgroup) = (hierarchies.hybrid_v2()?, Path::new(cgroup.trim_start_matches('/')));
-        let mut moves = Vec::new();
-        for line in fs::read_to_string("/proc/self/cgroup").ok()?.lines() {
-            let (controllers, home) = line.split_once(':')?.1.split_once(":/")?;
-            let controller = controllers.split(',').find(|name| !name.is_empty() && !name.starts_with("name="));
-            let Some(top) = controller.and_then(|name| hierarchies.of(name)) else { continue };
-            let home = File::options().write(true).open(top.join(home).join("tasks")).ok()?;
-            moves.push(Move { task: top.join(cgroup), home });
-        }
+        let moves = Move::all(hierarchies, cgroup, |name| !name.is_empty() && !name.starts_with(NAMED))?;
         Some(Self { hierarchies, cgroup, v2, moves })
     }
 
     /// Calls `create`, whose new processes are in the task's cgroups. The shim must have its own mount namespace.
     pub fn within<T>(&self, create: impl FnOnce() -> T) -> io::Result<T> {
         self.inherit_cpuset()?;
-        let created = self.moves.iter().try_for_each(|to| write(&to.task.join("tasks"), "0")).and_then(|()| {
+        visit(&self.moves, || {
             mount(Some(self.v2), ROOT, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
             let created = create();
             umount2(ROOT, MntFlags::MNT_DETACH)?;
             Ok(created)
-        });
-        self.moves.iter().try_for_each(|back| (&back.home).write_all(b"0"))?;
-        created
+        })
     }
 
     /// Sets the limits that `container::resources` produces.

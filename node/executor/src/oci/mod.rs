@@ -11,6 +11,7 @@
 //! | `rootfs` | Mounts the root file system |
 //! | `mount_table`, `early_mounts` | Lists the other mounts; makes the standard ones ahead of the library |
 //! | `prepared_mounts` | Mounts that the shim creates on the container's behalf |
+//! | `host_dev` | A bind mount over `/dev` |
 //! | `seccomp`, `docker_seccomp` | The default seccomp profile and user-supplied ones |
 //! | `compiled_profile` | The default profile as a BPF program that shims share |
 //! | `unknown_calls` | The filter that returns ENOSYS for calls that a profile cannot know |
@@ -27,6 +28,7 @@ mod device_bpf;
 mod docker_seccomp;
 mod early_mounts;
 mod hook_output;
+pub(super) mod host_dev;
 mod hybrid_cgroups;
 pub(super) mod init;
 mod mount_table;

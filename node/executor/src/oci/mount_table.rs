@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use libcontainer::oci_spec::runtime as oci;
+use nix::sys::statvfs::{FsFlags, statvfs};
 use rialto_data::model::host_namespace::HostNamespace;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_task::dir::Plan;
@@ -10,15 +11,17 @@ use rialto_node_task::mounts::{Mounted, PreparedMounts};
 use rialto_node_task::userns::Users;
 
 use super::container::ContainerError;
-use super::{cdi, early_mounts, prepared_mounts, spec};
+use super::{cdi, early_mounts, host_dev, prepared_mounts, spec};
 
 /// Returns the mounts that the library must make below `root`. Some standard mounts are in place when it returns.
+/// `console` is the path of the task's terminal.
 pub fn prepare(
     plan: &Plan,
     hierarchies: &Hierarchies,
     root: &Path,
     prepared: &PreparedMounts,
     users: Option<&Users>,
+    console: Option<&Path>,
 ) -> Result<Vec<oci::Mount>, ContainerError> {
     let of = |kind: &str, at: &str, options: &str| {
         oci::MountBuilder::default()
@@ -63,22 +66,29 @@ pub fn prepare(
     }
     if users.is_none() && hierarchies.is_unified() {
         mounts.push(of("cgroup", "/sys/fs/cgroup", sys)?);
-    } else if !plan.container.privileged {
-        // The library's cgroup v1 mounts would be writable, and a remapped container cannot mount cgroups. A privileged
-        // container mounts its own.
+    } else {
+        // The library's cgroup v1 mounts would always be writable, and a remapped container cannot mount cgroups.
         let cgroups = prepared_mounts::cgroups(plan, hierarchies)?;
-        mounts.push(bound(&cgroups, Path::new("/sys/fs/cgroup"), &["rbind", "rprivate", "ro"])?);
+        let options = ["rbind", "rprivate", access(!plan.container.privileged)];
+        mounts.push(bound(&cgroups, Path::new("/sys/fs/cgroup"), &options)?);
     }
     for name in &prepared.names {
-        mounts.push(bound(&name.from, Path::new(&name.at), &["bind", "ro", "nosuid", "nodev"])?);
+        mounts.push(bound(&name.from, Path::new(&name.at), &["bind", access(name.read_only), "nosuid", "nodev"])?);
+    }
+    if let Some(terminal) = console {
+        mounts.push(bound(terminal, Path::new("/dev/console"), &["bind", "nosuid", "noexec"])?);
     }
     if users.is_none() {
         mounts = early_mounts::make(root, &plan.bench, mounts)?;
     }
+    let may_have_devices = plan.container.privileged || plan.mounts.iter().any(Mounted::has_devices);
     let mut own = spec::mounts(&plan.container)?;
-    for Mounted { from, at, read_only, .. } in &prepared.mounts {
+    for Mounted { from, at, read_only, .. } in prepared.mounts.iter().filter(|mounted| !host_dev::is_late(mounted)) {
         // The shim has already applied these options to the mounts below.
-        let options = ["rbind", "rprivate", "nodev", if *read_only { "ro" } else { "rw" }];
+        let mut options = vec!["rbind", "rprivate", access(*read_only)];
+        if !may_have_devices || statvfs(from).map_or(true, |found| found.flags().contains(FsFlags::ST_NODEV)) {
+            options.push("nodev");
+        }
         own.push(bound(from, Path::new(at), &options)?);
     }
     own.extend(cdi::mounts(&plan.cdi)?);
@@ -86,4 +96,8 @@ pub fn prepare(
     own.sort_by_key(|mount| mount.destination().components().count());
     mounts.extend(own);
     Ok(mounts)
+}
+
+fn access(is_read_only: bool) -> &'static str {
+    if is_read_only { "ro" } else { "rw" }
 }

@@ -27,10 +27,13 @@ pub fn system(bench: &Path) -> io::Result<PathBuf> {
 }
 
 /// Mounts the task's own cgroups read-only, so that programs can read their memory and CPU limits. The layout follows
-/// the host's: one directory per controller on cgroup v1.
+/// the host's: one directory per controller on cgroup v1. A privileged task can write to its cgroups.
 pub fn cgroups(plan: &Plan, hierarchies: &Hierarchies) -> io::Result<PathBuf> {
     let at = plan.bench.join("cgroups");
     fs::create_dir(&at)?;
+    if plan.container.privileged {
+        return writable_cgroups(plan, hierarchies, &at).map(|()| at);
+    }
     let attributes =
         libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
     if !hierarchies.is_unified() {
@@ -49,6 +52,25 @@ pub fn cgroups(plan: &Plan, hierarchies: &Hierarchies) -> io::Result<PathBuf> {
         detached::show(&File::open(own)?, &to, attributes, 0, None)?;
     }
     Ok(at)
+}
+
+/// Mounts the task's cgroups in every v1 hierarchy, so that a nested runtime can create its own below them.
+fn writable_cgroups(plan: &Plan, hierarchies: &Hierarchies, at: &Path) -> io::Result<()> {
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
+    mount(Some("tmpfs"), at, Some("tmpfs"), flags, Some("mode=755,size=1m"))?;
+    let attributes = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
+    for hierarchy in hierarchies.v1_mounts() {
+        let name = hierarchy.file_name().unwrap_or_default().to_string_lossy();
+        let to = at.join(&*name);
+        fs::create_dir_all(&to)?;
+        let own = File::open(hierarchy.join(plan.cgroup.trim_start_matches('/')))?;
+        detached::show(&own, &to, attributes, libc::MS_PRIVATE, None)?;
+        // A directory such as `cpu,cpuacct` has a link for each controller.
+        for link in name.split(',').map(|controller| at.join(controller)).filter(|link| !link.exists()) {
+            std::os::unix::fs::symlink(&*name, link)?;
+        }
+    }
+    Ok(())
 }
 
 /// Mounts a complete procfs that the container never sees. The kernel lets a user namespace mount procfs only if an

@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::libc;
@@ -13,7 +13,7 @@ use nix::sched::{CloneFlags, unshare};
 use rialto_node_task::dir::{Image, Plan, TaskDir};
 use rialto_node_task::host_image::{PROGRAMS, is_shown};
 use rialto_node_task::mounts::detached;
-use rialto_node_task::userns::{Remap, Users, to_root};
+use rialto_node_task::userns::{Users, outside, to_root};
 
 /// The most layer names that fit into the mount options, which are limited to one page.
 const NAMED_LAYERS_MAX: usize = 120;
@@ -63,14 +63,25 @@ pub fn assemble(dir: &TaskDir, plan: &Plan, users: Option<&Users>) -> io::Result
                 None => &image.store,
             };
             if image.layers.len() <= NAMED_LAYERS_MAX {
-                overlay(dir, &root, store, &image.layers, plan.remap)?;
+                overlay(dir, &root, store, &image.layers, plan)?;
             } else {
                 let links = plan.bench.join("lower");
-                overlay(dir, &root, &links, &numbered_links(&links, store, &image.layers)?, plan.remap)?;
+                overlay(dir, &root, &links, &numbered_links(&links, store, &image.layers)?, plan)?;
             }
+            add_docker_files(&root, outside(plan.remap, 0)?);
         }
     }
     Ok(root)
+}
+
+/// Adds the files that Docker adds to every image. Programs such as systemd learn from `/.dockerenv` that they must
+/// leave the kernel's settings alone. No call follows a symlink, and the image's own files stay.
+fn add_docker_files(root: &Path, owner: u32) {
+    let give = |name: &str| lchown(root.join(name), Some(owner), Some(owner));
+    let _ = File::create_new(root.join(".dockerenv")).and_then(|_| give(".dockerenv"));
+    if fs::symlink_metadata(root.join("etc")).is_ok_and(|found| found.is_dir()) {
+        let _ = symlink("/proc/mounts", root.join("etc/mtab")).and_then(|()| give("etc/mtab"));
+    }
 }
 
 /// Builds the root of the image `host`: a tmpfs in which everything except the programs and `/etc` is empty and
@@ -125,7 +136,7 @@ fn numbered_links(links: &Path, store: &Path, layers: &[String]) -> io::Result<V
     layers.iter().enumerate().map(link).collect()
 }
 
-fn overlay(dir: &TaskDir, root: &Path, store: &Path, layers: &[String], remap: Option<Remap>) -> io::Result<()> {
+fn overlay(dir: &TaskDir, root: &Path, store: &Path, layers: &[String], plan: &Plan) -> io::Result<()> {
     // Use relative paths and descriptors. The options then fit into a page, and commas or colons in the data
     // directory's name do no harm.
     let back = std::env::current_dir()?;
@@ -134,7 +145,7 @@ fn overlay(dir: &TaskDir, root: &Path, store: &Path, layers: &[String], remap: O
         fs::create_dir_all(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;
     }
-    to_root(remap, &upper)?;
+    to_root(plan.remap, &upper)?;
     let (upper, work) = (File::open(upper)?, File::open(work)?);
     let options = format!(
         "lowerdir={},upperdir=/proc/self/fd/{},workdir=/proc/self/fd/{}",
@@ -144,7 +155,8 @@ fn overlay(dir: &TaskDir, root: &Path, store: &Path, layers: &[String], remap: O
     );
     std::env::set_current_dir(store)?;
     // An image must not grant device access. The task's own devices are in `/dev`, which is a separate mount.
-    let mounted = mount(Some("overlay"), root, Some("overlay"), MsFlags::MS_NODEV, Some(options.as_str()));
+    let flags = if plan.container.privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
+    let mounted = mount(Some("overlay"), root, Some("overlay"), flags, Some(options.as_str()));
     std::env::set_current_dir(back)?;
     mounted.map_err(|errno| io::Error::new(io::Error::from(errno).kind(), format!("cannot mount overlayfs: {errno}")))
 }

@@ -21,9 +21,21 @@ use super::docker_seccomp;
 use super::seccomp;
 
 /// The default capabilities: Docker's set without raw sockets, which are unsafe on the host network, and without device
-/// files, file capabilities and the audit log, which services do not need.
-const USUAL: [&str; 9] =
-    ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID", "SYS_CHROOT"];
+/// files, which would stay in volumes and bind mounts.
+const USUAL: [&str; 12] = [
+    "AUDIT_WRITE",
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "NET_BIND_SERVICE",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+];
 /// The most entries of `/dev` to scan for a privileged task.
 const ENTRIES_MAX: usize = 8_192;
 
@@ -93,7 +105,9 @@ pub fn rlimits(container: &Container) -> Result<Vec<oci::PosixRlimit>, Container
     let of = |kind, soft: u64, hard: u64| oci::PosixRlimitBuilder::default().typ(kind).soft(soft).hard(hard).build();
     let mut limits = Vec::new();
     if !container.ulimits.contains_key("core") {
-        limits.push(of(oci::PosixRlimitType::RlimitCore, 0, 0)?);
+        // A program may turn its core dumps on.
+        let hard = getrlimit(Resource::RLIMIT_CORE).map_or(0, |(_, hard)| hard);
+        limits.push(of(oci::PosixRlimitType::RlimitCore, 0, hard)?);
     }
     if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
         && !container.ulimits.contains_key("nofile")

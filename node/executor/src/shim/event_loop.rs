@@ -16,6 +16,8 @@ use super::output::Outputs;
 
 /// The most reads of one stream per iteration, which is one megabyte.
 const READS_MAX: usize = 16;
+/// How often to look for an exit that frozen cgroups hold up. The kernel has no event for it.
+const EXIT_CHECK: Duration = Duration::from_secs(2);
 
 /// The event loop of a running task.
 pub struct EventLoop<'a> {
@@ -25,6 +27,8 @@ pub struct EventLoop<'a> {
     pub has_init: bool,
     /// The signal that requests a graceful stop.
     pub stop_signal: i32,
+    /// Thaws the v1 cgroups that the task has frozen itself, if it can do that. Its exit waits for their processes.
+    pub thaw: Option<&'a dyn Fn()>,
     pub outputs: Outputs,
     pub control: &'a mut ControlServer,
     pub attached: AttachedClients,
@@ -38,7 +42,12 @@ impl EventLoop<'_> {
         let (mut expired, mut stopped) = (false, false);
         let mut kill_at: Option<Instant> = None;
         loop {
-            let (ended, output) = self.wait(kill_at.into_iter().chain(self.control.pause.deadline()).min());
+            let check_at = self.thaw.map(|_| Instant::now() + EXIT_CHECK);
+            let (ended, output) =
+                self.wait([kill_at, check_at, self.control.pause.deadline()].into_iter().flatten().min());
+            if let Some(thaw) = self.thaw.filter(|_| !output && is_exiting(self.init)) {
+                thaw();
+            }
             if output || ended {
                 // All writers die with the first process, so the remaining output is finite.
                 let attached = &mut self.attached;
@@ -74,6 +83,7 @@ impl EventLoop<'_> {
             // With cgroup v1, not even SIGKILL ends a frozen process.
             if due != Due::Nothing || kill_at.is_some_and(|deadline| deadline <= Instant::now()) {
                 self.control.pause.end();
+                self.thaw.inspect(|thaw| thaw());
             }
             match due {
                 Due::Nothing => {}
@@ -148,6 +158,11 @@ impl EventLoop<'_> {
         // Open the pidfd first and verify afterwards, because the PID could be reused.
         Pidfd::of(pid).ok().filter(|_| first() == Some(pid))
     }
+}
+
+/// A process leaves its namespaces before it waits for the others of its PID namespace.
+fn is_exiting(init: Pid) -> bool {
+    std::fs::read_link(format!("/proc/{init}/ns/mnt")).is_err()
 }
 
 /// Returns whether the kernel would discard a signal. It does so if the first process of a PID namespace neither

@@ -12,7 +12,7 @@ use rialto_data::model::host_namespace::HostNamespace;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::{Pidfd, Process, wall_ms};
 use rialto_node_base::sys::protection;
-use rialto_node_base::sys::{delegation, spare};
+use rialto_node_base::sys::{delegation, freezer, spare};
 use rialto_node_task::dir::{Plan, ShimInfo, TaskDir};
 use rialto_node_task::log_file::Stream;
 use rialto_node_task::mounts::{self, PreparedMounts};
@@ -28,7 +28,7 @@ use super::lease::LeaseTimer;
 use super::output::Outputs;
 use super::{first_process, kill_all};
 use crate::oci::container::{self, Created, Process as FirstProcess, Streams};
-use crate::oci::rootfs;
+use crate::oci::{host_dev, rootfs};
 
 /// The state that all containers of one shim share.
 pub(super) struct Launcher<'a> {
@@ -57,20 +57,25 @@ pub(super) struct Task {
     attached: AttachedClients,
     lease: Option<LeaseTimer>,
     held: Vec<mounts::Held>,
+    /// The task's end of its terminal. It keeps the output open for a program that reopens `/dev/console`.
+    console: Option<OwnedFd>,
 }
 
 impl Task {
     /// Waits for the container's exit, and releases its volumes. Returns the exit code, and whether the lease expired.
     pub fn run(self, plan: &Plan, control: &mut ControlServer, hierarchies: &Hierarchies) -> (i32, bool) {
-        let Task { init, pidfd, outputs, attached, lease, held } = self;
+        let Task { init, pidfd, outputs, attached, lease, held, console } = self;
         let (has_init, stop_signal) = (plan.has_init(), plan.stop_signal());
         control.pause.container = Some((plan.cgroup.clone(), init.as_raw()));
-        let ended = EventLoop { init, pidfd: &pidfd, has_init, stop_signal, outputs, attached, control, lease }.run();
+        let release = || freezer::release(hierarchies, &plan.cgroup);
+        let thaw = (container::can_nest(plan) && !hierarchies.is_unified()).then_some(&release as &dyn Fn());
+        let ended =
+            EventLoop { init, pidfd: &pidfd, has_init, stop_signal, thaw, outputs, attached, control, lease }.run();
         // Without a PID namespace of their own, the other processes outlive the first.
         if plan.container.host_namespaces.contains(&HostNamespace::Pid) {
             kill_all(hierarchies, plan);
         }
-        drop(held);
+        drop((held, console));
         ended
     }
 }
@@ -104,6 +109,8 @@ impl Launcher<'_> {
     pub fn launch(&mut self, own: &TaskDir, plan: &Plan, staged: Staged, is_task: bool) -> Result<Task, String> {
         let Staged { root, process, mounts } = staged;
         let (streams, reads, attached) = streams_of(plan, &process.user)?;
+        let console = plan.container.tty.then(|| streams.stdout.try_clone()).transpose();
+        let console = console.map_err(|error| format!("cannot open the task's console: {error}"))?;
         self.hierarchies.hold(&plan.cgroup).map_err(|error| format!("cannot create the task's cgroup: {error}"))?;
         delegation::outweigh_spare_tasks(self.hierarchies, &plan.cgroup);
         if plan.is_spare() {
@@ -118,12 +125,13 @@ impl Launcher<'_> {
             container::create(own, plan, self.hierarchies, &root, &mounts, self.users.as_ref(), process, streams);
         let mut created = made.map_err(|error| format!("cannot create the container: {error}"))?;
         container::restrict_devices(plan, self.hierarchies).map_err(|error| error.to_string())?;
+        host_dev::mount(&mounts, &created).map_err(|error| format!("cannot mount /dev: {error}"))?;
         let outputs = Outputs::new(self.dir, plan, reads);
         let outputs = outputs.map_err(|error| format!("cannot create the task's log: {error}"))?;
         self.gate.pass()?;
         let lease = lease_of(self.dir, plan)?;
         let (init, pidfd) = self.begin(&mut created, plan, is_task)?;
-        Ok(Task { init, pidfd, outputs, attached, lease, held: mounts.held })
+        Ok(Task { init, pidfd, outputs, attached, lease, held: mounts.held, console })
     }
 
     fn begin(&mut self, created: &mut Created, plan: &Plan, is_task: bool) -> Result<(Pid, Pidfd), String> {
@@ -154,8 +162,10 @@ type Reads = Vec<(Stream, OwnedFd)>;
 fn streams_of(plan: &Plan, user: &User) -> Result<(Streams, Reads, AttachedClients), String> {
     let describe = |error: io::Error| error.to_string();
     let owner = userns::owner(plan.remap, user).map_err(|error| format!("cannot map the task's user: {error}"))?;
+    // Root in a user namespace can change a file's owner only if its group is mapped too.
+    let group = plan.remap.map(|remap| remap.first.into());
     let own = |stream: &OwnedFd| {
-        nix::unistd::fchown(stream, Some(owner.into()), None).map_err(|errno| describe(errno.into()))
+        nix::unistd::fchown(stream, Some(owner.into()), group).map_err(|errno| describe(errno.into()))
     };
     let pipe = || pipe2(nix::fcntl::OFlag::O_CLOEXEC).map_err(|errno| describe(errno.into()));
     let mut reads = Vec::new();

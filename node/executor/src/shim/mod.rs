@@ -115,7 +115,7 @@ fn run(dir: &TaskDir, gate: Gate, table: Option<ShortTable>) -> io::Result<()> {
     let mut launcher =
         Launcher { dir, shim_info, hierarchies: &hierarchies, control: &mut control, gate, users: None, mounts: None };
     let started = launcher.start(&plan, secrets);
-    let mounts = launcher.mounts.take();
+    let mut namespace = launcher.mounts.take();
     let exit = match started {
         Ok(task) => {
             let started_at = launcher.shim_info.started_at.unwrap_or_default();
@@ -137,6 +137,11 @@ fn run(dir: &TaskDir, gate: Gate, table: Option<ShortTable>) -> io::Result<()> {
             Exit::failed(reason)
         }
     };
+    if !plan.container.mounts.filesystems.is_empty() {
+        // The report of the exit lets the file server stop, and lets other machines read the task's files.
+        namespace = None;
+        mounts::flush(&plan);
+    }
     let sync_exit = dir.write_exit_unsynced(&exit)?;
     control.set(State::Ended { exit });
     // A daemon that hears of the exit stores it in the ledger, which these steps would delay.
@@ -145,7 +150,7 @@ fn run(dir: &TaskDir, gate: Gate, table: Option<ShortTable>) -> io::Result<()> {
         std::thread::sleep(TEARDOWN_DELAY);
     }
     let synced = sync_exit();
-    drop(mounts);
+    drop(namespace);
     remove_cgroup(&hierarchies, &plan);
     if !control.is_watched() {
         hierarchies.remove_parents(&plan.cgroup);

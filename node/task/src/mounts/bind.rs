@@ -115,11 +115,19 @@ fn open(dir: impl AsFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     })
 }
 
-/// Bind-mounts `from` recursively at the new path `to`, with `nodev`. With `read_only`, submounts are read-only too.
+/// What a task may do with a mount and its submounts.
+#[derive(Clone, Copy, Default)]
+pub struct Access {
+    pub read_only: bool,
+    /// Whether device files can be opened, as far as the task's cgroup allows.
+    pub devices: bool,
+}
+
+/// Bind-mounts `from` recursively at the new path `to`.
 ///
 /// Later mounts on the host do not propagate. Host paths are never idmapped, so a remapped task cannot act as root on
 /// them.
-pub fn place(from: &Path, source: Source, read_only: bool, users: Option<&Users>, to: &Path) -> io::Result<()> {
+pub fn place(from: &Path, source: Source, access: Access, users: Option<&Users>, to: &Path) -> io::Result<()> {
     let found: File = match source {
         Source::Machine => open(AT_FDCWD, from, OFlag::empty())?.into(),
         // Only this peer can create symlinks here, and the data directory's own path may contain some.
@@ -128,17 +136,18 @@ pub fn place(from: &Path, source: Source, read_only: bool, users: Option<&Users>
             open(AT_FDCWD, &real, OFlag::empty())?.into()
         }
     };
-    place_open(&found, read_only, users.filter(|_| source != Source::Machine), to)
+    place_open(&found, access, users.filter(|_| source != Source::Machine), to)
 }
 
 /// Like [`place`], for a file or directory that is already open. With `users`, the mount is idmapped.
-pub(super) fn place_open(found: &File, read_only: bool, users: Option<&Users>, to: &Path) -> io::Result<()> {
+pub(super) fn place_open(found: &File, access: Access, users: Option<&Users>, to: &Path) -> io::Result<()> {
     match found.metadata()?.is_dir() {
         true => fs::create_dir(to)?,
         false => drop(File::create_new(to)?),
     }
-    let attributes = libc::MOUNT_ATTR_NODEV | if read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
-    detached::show(found, to, attributes, libc::MS_PRIVATE, users)
+    let no_devices = if access.devices { 0 } else { libc::MOUNT_ATTR_NODEV };
+    let no_writes = if access.read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
+    detached::show(found, to, no_devices | no_writes, libc::MS_PRIVATE, users)
 }
 
 #[cfg(test)]
@@ -206,7 +215,7 @@ mod tests {
         fs::rename(real.join("in"), real.join("was")).unwrap();
         fs::create_dir_all(real.join("secret/deep")).unwrap();
         symlink(real.join("secret"), real.join("in")).unwrap();
-        let refused = place(&checked, Source::Machine, false, None, &real.join("to")).unwrap_err();
+        let refused = place(&checked, Source::Machine, Access::default(), None, &real.join("to")).unwrap_err();
         assert!(refused.to_string().contains("link"), "{refused}");
         assert!(make(&real, Path::new("in/new")).is_err() && !real.join("secret/new").exists());
     }

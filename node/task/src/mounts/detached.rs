@@ -22,7 +22,12 @@ const MOVE_MOUNT_F_EMPTY_PATH: libc::c_uint = 4;
 /// propagating, or 0 to leave it unchanged. With `users`, the mount is idmapped: the task sees the owner IDs that are
 /// stored on disk.
 pub fn show(found: &impl AsFd, to: &Path, attributes: u64, propagation: u64, users: Option<&Users>) -> io::Result<()> {
-    let tree = detached_mount(found, attributes, propagation, users)?;
+    attach(&detached_mount(found, attributes, propagation, users)?, to)
+}
+
+/// Attaches a detached mount in the caller's mount namespace.
+#[doc(hidden)]
+pub fn attach(tree: &OwnedFd, to: &Path) -> io::Result<()> {
     let to = CString::new(to.as_os_str().as_bytes())?;
     // SAFETY: the paths are C strings.
     let moved = unsafe {
@@ -52,7 +57,13 @@ pub fn read_only(program: &Path) -> io::Result<OwnedFd> {
 }
 
 /// Creates a detached mount. It exists while it is open or attached.
-fn detached_mount(found: &impl AsFd, attributes: u64, propagation: u64, users: Option<&Users>) -> io::Result<OwnedFd> {
+#[doc(hidden)]
+pub fn detached_mount(
+    found: &impl AsFd,
+    attributes: u64,
+    propagation: u64,
+    users: Option<&Users>,
+) -> io::Result<OwnedFd> {
     let below = (libc::AT_EMPTY_PATH | libc::AT_RECURSIVE) as libc::c_uint;
     let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | below;
     let none = c"".as_ptr();

@@ -3,16 +3,18 @@
 use std::fs::{self, File};
 use std::io;
 use std::net::ToSocketAddrs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::libc;
-use nix::mount::MsFlags;
+use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sched::{CloneFlags, setns};
-use nix::unistd::{Gid, Uid, getgroups, setfsgid, setfsuid};
+use nix::unistd::{Gid, Uid, getgroups, setfsgid, setfsuid, syncfs};
 use rialto_data::model::filesystem::Filesystem;
 
 use super::subpath;
+use crate::dir::Plan;
 use crate::passwd::User;
 use crate::userns::{Remap, outside};
 
@@ -31,13 +33,23 @@ const FLAGS: [(&str, MsFlags); 8] = [
 const WITHOUT_EFFECT: [&str; 11] =
     ["rw", "suid", "exec", "async", "atime", "relatime", "dev", "nodev", "defaults", "_netdev", "nofail"];
 
+/// How long a mount waits for a service that starts or changes its machine, and the pause between its attempts.
+const SERVICE_WAIT: Duration = Duration::from_secs(60);
+const SERVICE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Where the shim mounts the file system with this number.
+pub fn place(plan: &Plan, number: usize) -> PathBuf {
+    plan.bench.join(format!("mounts/filesystem-{number}"))
+}
+
 /// Mounts a file system at the new directory `at`.
 pub fn mount(filesystem: &Filesystem, at: &Path) -> io::Result<()> {
     fs::create_dir(at)?;
     let mounted = match filesystem.server() {
+        Some(_) if filesystem.service_address().is_some() => on_host_network(|| attach_service(filesystem, at)),
         Some(server) => on_host_network(|| {
-            let unresolved = || io::Error::other(format!("cannot resolve the server {server}"));
-            let address = (server, 0).to_socket_addrs().ok().and_then(|mut all| all.next()).ok_or_else(unresolved)?;
+            let address = (server, 0).to_socket_addrs().ok().and_then(|mut all| all.next());
+            let address = address.ok_or_else(|| io::Error::other(unresolved(filesystem, server)))?;
             attach(filesystem, Some(format!("addr={}", address.ip())), at)
         }),
         None => attach(filesystem, None, at),
@@ -45,6 +57,42 @@ pub fn mount(filesystem: &Filesystem, at: &Path) -> io::Result<()> {
     // The options may contain a password, so the message omits them.
     let Filesystem { kind, device, path, .. } = filesystem;
     mounted.map_err(|error| io::Error::new(error.kind(), format!("cannot mount {device} ({kind}) at {path}: {error}")))
+}
+
+fn unresolved(filesystem: &Filesystem, server: &str) -> String {
+    match filesystem.serving_service() {
+        Some((app, service)) => format!("the service {app}.{service} is stopped, or is not in this namespace"),
+        None => format!("cannot resolve the server {server}; the name of a service is SERVICE.APP.rialto.internal"),
+    }
+}
+
+fn attach_service(filesystem: &Filesystem, at: &Path) -> io::Result<()> {
+    use io::ErrorKind::{ConnectionRefused, ConnectionReset, HostUnreachable, TimedOut};
+    let deadline = Instant::now() + SERVICE_WAIT;
+    loop {
+        let Err(error) = attach(filesystem, None, at) else { return Ok(()) };
+        let is_absent = matches!(error.kind(), ConnectionRefused | ConnectionReset | HostUnreachable | TimedOut);
+        if !is_absent || Instant::now() >= deadline {
+            return Err(error);
+        }
+        std::thread::sleep(SERVICE_PAUSE);
+    }
+}
+
+/// In the shim, unmounts the file systems of a task that has exited. It blocks until their servers have all data.
+#[doc(hidden)]
+pub fn flush(plan: &Plan) {
+    // After an early failure, the staging directory is still the host's own.
+    let mut staged = fs::read_dir(plan.bench.join("mounts")).into_iter().flatten().flatten();
+    if !staged.any(|entry| entry.path() == place(plan, 0)) {
+        return;
+    }
+    for number in 0..plan.container.mounts.filesystems.len() {
+        // An unmount writes nothing while another task has the same export.
+        let _ = File::open(place(plan, number)).map(syncfs);
+    }
+    // After a failure, the mounts end with the shim.
+    let _ = umount2(&plan.bench, MntFlags::MNT_DETACH);
 }
 
 /// Opens the part of a mounted file system that a task gets.

@@ -41,6 +41,8 @@ use super::dir::{Image, Plan, TaskDir};
 use super::passwd::User;
 use super::userns::{Remap, Users, outside};
 use super::volumes::{VolumeStore, settle};
+use bind::Access;
+pub use filesystem::flush;
 pub use populate::{clear, set_metadata};
 pub use volume_lock::{Held, alone};
 pub(crate) use volume_lock::{bar_starts, reading};
@@ -59,6 +61,14 @@ pub struct Mounted {
     pub fill: bool,
     #[serde(default)]
     pub source: Source,
+}
+
+impl Mounted {
+    /// Whether the source is among the host's device files.
+    #[doc(hidden)]
+    pub fn has_devices(&self) -> bool {
+        self.source == Source::Machine && self.from.starts_with("/dev") && !self.from.starts_with("/dev/shm")
+    }
 }
 
 /// The kind of a mount's source.
@@ -210,7 +220,7 @@ pub fn lay(
     let mut names = names(plan);
     for (number, name) in names.iter_mut().enumerate() {
         let place = places.join(format!("name-{number}"));
-        bind::place(&name.from, name.source, true, users, &place)?;
+        bind::place(&name.from, name.source, Access { read_only: name.read_only, devices: false }, users, &place)?;
         name.from = place;
     }
     let subpaths = &plan.container.mounts.subpaths;
@@ -231,18 +241,20 @@ pub fn lay(
             );
         }
         let place = places.join(number.to_string());
+        let access = Access { read_only: *read_only, devices: plan.container.privileged || mounted.has_devices() };
         let placed = match subpath {
-            Some(part) => subpath::open(from, part).and_then(|part| bind::place_open(&part, *read_only, users, &place)),
-            None => bind::place(from, *source, *read_only, users, &place),
+            Some(part) => subpath::open(from, part).and_then(|part| bind::place_open(&part, access, users, &place)),
+            None => bind::place(from, *source, access, users, &place),
         };
         placed.map_err(|error| context("cannot mount", error))?;
         all.push(Mounted { from: place, ..mounted.clone() });
     }
     for (number, wanted) in plan.container.mounts.filesystems.iter().enumerate() {
-        let (whole, place) = (places.join(format!("filesystem-{number}")), places.join(format!("part-{number}")));
+        let whole = filesystem::place(plan, number);
+        let place = places.join(format!("part-{number}"));
         filesystem::mount(wanted, &whole)?;
         let part = filesystem::open(&whole, subpaths.get(&wanted.path).map(String::as_str), user, plan.remap)?;
-        bind::place_open(&part, wanted.read_only, None, &place)?;
+        bind::place_open(&part, Access { read_only: wanted.read_only, devices: false }, None, &place)?;
         let (at, read_only) = (wanted.path.clone(), wanted.read_only || wanted.options.iter().any(|one| one == "ro"));
         all.push(Mounted { from: place, at, read_only, fill: false, source: Source::Machine });
     }
@@ -279,7 +291,7 @@ fn names(plan: &Plan) -> Vec<Mounted> {
     let file = |name: &str| Mounted {
         from: names.join(name),
         at: format!("/etc/{name}"),
-        read_only: true,
+        read_only: plan.container.read_only,
         fill: false,
         source: Source::Own,
     };

@@ -104,6 +104,9 @@ async fn an_image_runs_with_its_configuration() {
     let printed = printed.strip_suffix("touch: /opt/x: Permission denied\n").expect(&printed);
     assert_eq!(printed, "task\ngone\nreplaced\nnewnewother\n/srv/owned 640 1000 2 1000000000\nowned1000\n");
 
+    let added = peer.run(of_image("busy/box:1", &["ls /.dockerenv; readlink /etc/mtab"])).await;
+    assert_eq!(added.1, "/.dockerenv\n/proc/mounts\n");
+
     // A device file in the image gives no access to the host's devices.
     let (code, printed) = peer.run(of_image("busy/box:1", &["stat -c '%F %t:%T' /srv/disk; cat /srv/disk"])).await;
     assert!(

@@ -239,6 +239,16 @@ pub struct DeviceFile {
 }
 
 impl Container {
+    /// The entry of `security_opt` for `gains_privileges`, unless that has its default.
+    #[doc(hidden)]
+    pub fn privileges_option(&self) -> Option<&'static str> {
+        match (self.gains_privileges, self.privileged) {
+            (true, false) => Some("no-new-privileges:false"),
+            (false, true) => Some("no-new-privileges:true"),
+            _ => None,
+        }
+    }
+
     /// Whether every option has its default value.
     pub fn is_usual(&self) -> bool {
         *self == Container::default()

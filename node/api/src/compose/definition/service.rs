@@ -277,10 +277,8 @@ fn container(keys: &mut Value, service: &ServiceSpec) {
     }
     let devices = container.devices.iter().map(|one| format!("{}:{}:{}", one.host, one.container, one.access));
     put(keys, "devices", devices.collect::<Vec<_>>());
-    let security = [
-        (container.seccomp == Seccomp::Unconfined).then_some("seccomp=unconfined"),
-        container.gains_privileges.then_some("no-new-privileges:false"),
-    ];
+    let security =
+        [(container.seccomp == Seccomp::Unconfined).then_some("seccomp=unconfined"), container.privileges_option()];
     put(keys, "security_opt", security.into_iter().flatten().collect::<Vec<_>>());
     for namespace in &container.host_namespaces {
         if let Value::String(key) = json!(namespace) {

@@ -14,6 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rialto_data::base::ids::ClaimId;
 use rialto_data::model::Health;
@@ -36,6 +37,8 @@ use crate::daemon::supervisor::Supervisor;
 
 /// The exit code for SIGKILL. A container that dies with its shim ends with this code.
 const KILLED: i32 = 128 + 9;
+/// How long the adoption waits for the processes that it has killed.
+const KILL_WAIT: Duration = Duration::from_secs(10);
 
 struct Adopted {
     claim: ClaimId,
@@ -68,8 +71,9 @@ pub(super) fn adopt(supervisor: &Arc<Supervisor>) -> io::Result<()> {
         }
         let count = found.len();
         let ended: Vec<_> = found.iter().filter(|left| left.shim.is_none()).map(|left| left.claim).collect();
+        let deadline = Instant::now() + KILL_WAIT;
         for left in found {
-            resume(&background, left).await;
+            resume(&background, left, deadline).await;
         }
         if count > 0 {
             info!(alive = count - ended.len(), ended = ended.len(), "adopted tasks from the previous run");
@@ -138,7 +142,7 @@ async fn without_abandoned(supervisor: &Supervisor, found: Vec<Adopted>) -> Vec<
     kept
 }
 
-async fn resume(supervisor: &Arc<Supervisor>, left: Adopted) {
+async fn resume(supervisor: &Arc<Supervisor>, left: Adopted, deadline: Instant) {
     let Adopted { claim, stop_requests, report, shim, ended } = left;
     match shim.map(ShimClient::over) {
         Some(Ok(shim)) => {
@@ -147,16 +151,23 @@ async fn resume(supervisor: &Arc<Supervisor>, left: Adopted) {
             supervisor.job(async move { job_supervisor.supervise(claim, shim, stop_requests, None).await });
         }
         Some(Err(error)) => warn!(%claim, %error, "cannot connect to the task's shim"),
-        None if ended => {
-            // The shim may have died between recording the exit and cleaning up.
-            let exit = supervisor.conclude(claim).await;
-            supervisor.emit(ExecutorEvent::Task { claim, report: exit.report() }).await;
-        }
-        None => {
-            let exit = supervisor.conclude(claim).await;
-            supervisor.table.record(claim, Phase::Ended, &exit.report());
-            supervisor.emit(ExecutorEvent::Task { claim, report: exit.report() }).await;
-        }
+        // The shim may also have died between recording the exit and cleaning up.
+        None => match supervisor.try_conclude(claim, deadline).await {
+            Some(exit) => {
+                if !ended {
+                    supervisor.table.record(claim, Phase::Ended, &exit.report());
+                }
+                supervisor.emit(ExecutorEvent::Task { claim, report: exit.report() }).await;
+            }
+            None => {
+                supervisor.emit(ExecutorEvent::Task { claim, report }).await;
+                let job_supervisor = supervisor.clone();
+                supervisor.job(async move {
+                    let exit = job_supervisor.conclude(claim, None).await;
+                    job_supervisor.end(claim, &exit, &stop_requests).await;
+                });
+            }
+        },
     }
 }
 
@@ -170,8 +181,8 @@ async fn clear(supervisor: &Supervisor, claim: ClaimId) {
 
 /// Kills any remaining process of a task and returns how the task ended. The shim is already gone or is killed here.
 ///
-/// Files left from an earlier boot are not deleted.
-pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies) -> Exit {
+/// Returns `None` if a process is still there at the deadline. Files left from an earlier boot are not deleted.
+pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies, deadline: Instant) -> Option<Exit> {
     let written = dir.read_exit().ok().or_else(|| {
         let exit = damage::unknown_outcome(dir)?;
         warn!("{}", exit.reason.as_deref().unwrap_or_default());
@@ -181,38 +192,32 @@ pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies) -> Exit {
     let shim_info = dir.read_shim_info().ok();
     let same_boot = shim_info.as_ref().is_some_and(|shim_info| boot_id().is_ok_and(|boot| boot == shim_info.boot_id));
     if !same_boot && (shim_info.is_some() || written.is_some()) {
-        return written.unwrap_or_else(|| {
+        return written.or_else(|| {
             let exit = Exit::failed("the machine restarted while the task was running");
             record_exit(dir, &exit);
-            exit
+            Some(exit)
         });
     }
     if shim_info.as_ref().is_some_and(|shim_info| serves_another_dir(shim_info.shim, dir)) {
-        return written.unwrap_or_else(|| {
+        return written.or_else(|| {
             let exit = Exit::failed("the data directory was copied while the task was running");
             record_exit(dir, &exit);
-            exit
+            Some(exit)
         });
     }
-    if let Some(shim_info) = &shim_info {
-        // Killing the shim kills the container's first process, which in turn kills all others.
-        let processes = [Some(shim_info.shim), shim_info.init];
-        for pidfd in processes.into_iter().flatten().filter_map(|process| process.open()) {
-            pidfd.kill();
-        }
-    }
-    let oom_killed = match dir.read_plan() {
-        Ok(plan) => {
-            let oom_killed = eviction::note_oom_kill(dir, &plan, hierarchies);
-            clear_cgroup(hierarchies, &plan.cgroup);
-            oom_killed
-        }
-        Err(_) => false,
-    };
+    // Killing the shim kills the container's first process, which in turn kills all others.
+    let processes = || shim_info.iter().flat_map(|shim_info| [Some(shim_info.shim), shim_info.init]).flatten();
+    processes().filter_map(Process::open).for_each(|process| kill(&process, deadline));
+    let plan = dir.read_plan().ok();
+    let oom_killed = plan.as_ref().is_some_and(|plan| eviction::note_oom_kill(dir, plan, hierarchies));
+    let is_empty = plan.is_none_or(|plan| clear_cgroup(hierarchies, &plan.cgroup, deadline));
     // The shim may have recorded the exit just before it died.
     if let Some(exit) = dir.read_exit().ok().or(written) {
         dir.clear();
-        return exit;
+        return Some(exit);
+    }
+    if !is_empty || processes().any(|process| process.open().is_some()) {
+        return None;
     }
     let exit = match shim_info.and_then(|shim_info| shim_info.started_at) {
         Some(_) => Exit {
@@ -227,7 +232,7 @@ pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies) -> Exit {
     };
     record_exit(dir, &exit);
     dir.clear();
-    exit
+    Some(exit)
 }
 
 /// Whether a live shim has its own task directory, of which `dir` is only a copy. Its task must be left alone.
@@ -243,18 +248,25 @@ fn serves_another_dir(shim: Process, dir: &TaskDir) -> bool {
     Process::of(shim.pid) == Some(shim) && own_dir().is_some_and(|own| Some(own) != inode(dir.path()))
 }
 
-/// Kills every process left in a task's cgroup and removes the cgroup.
-fn clear_cgroup(hierarchies: &Hierarchies, cgroup: &str) {
+/// Kills every process left in a task's cgroup and removes the cgroup. Returns whether it is gone.
+fn clear_cgroup(hierarchies: &Hierarchies, cgroup: &str, deadline: Instant) -> bool {
     // The shim may have died during a snapshot.
     rialto_node_base::sys::freezer::release(hierarchies, cgroup);
     for pid in hierarchies.processes(cgroup) {
-        Pidfd::of(pid).iter().for_each(Pidfd::kill);
+        Pidfd::of(pid).iter().for_each(|process| kill(process, deadline));
     }
-    if hierarchies.remove(cgroup) {
+    let is_gone = hierarchies.remove(cgroup);
+    if is_gone {
         hierarchies.remove_parents(cgroup);
-    } else {
-        warn!(cgroup, "cannot remove the task's cgroup");
     }
+    is_gone
+}
+
+/// Kills a process, and waits for its exit until the deadline.
+fn kill(process: &Pidfd, deadline: Instant) {
+    let _ = process.signal(nix::libc::SIGKILL);
+    let left = deadline.saturating_duration_since(Instant::now());
+    process.wait(u16::try_from(left.as_millis()).unwrap_or(u16::MAX));
 }
 
 fn record_exit(dir: &TaskDir, exit: &Exit) {
@@ -288,7 +300,7 @@ mod tests {
         let shim_info = ShimInfo { version: VERSION, boot_id: "another".into(), shim, init: None, started_at: None };
         dir.write_shim_info(&shim_info).unwrap();
         fs::create_dir(dir.path().join("upper")).unwrap();
-        let exit = conclude(&dir, &Hierarchies::find().unwrap());
+        let exit = conclude(&dir, &Hierarchies::find().unwrap(), Instant::now()).unwrap();
         assert!(exit.exit_code.is_none() && dir.path().join("upper").exists());
     }
 }

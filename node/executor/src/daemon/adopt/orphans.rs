@@ -22,7 +22,7 @@ use rialto_node_base::sys::spare;
 use rialto_node_network::{Network, Overlay, Settings};
 use tracing::warn;
 
-use super::clear_cgroup;
+use super::{KILL_WAIT, clear_cgroup};
 use crate::daemon::supervisor::Supervisor;
 
 /// The time between SIGTERM and SIGKILL. The task's own stop signal was recorded in the deleted directory.
@@ -100,7 +100,9 @@ fn end_tasks(hierarchies: &Hierarchies, peers: &str, tasks: &Path) -> BTreeSet<S
         // A signal to this process interrupts the wait.
         while left_ms() > 0 && !init.wait(left_ms()) {}
         shim.kill();
-        clear_cgroup(hierarchies, cgroup);
+        if !clear_cgroup(hierarchies, cgroup, (Instant::now() + KILL_WAIT).into()) {
+            warn!(cgroup, "cannot remove the task's cgroup");
+        }
     }
     if !lost.is_empty() {
         warn!(count = lost.len(), "stopped tasks that were still running after their directory was deleted");

@@ -71,7 +71,7 @@ fn isolation(all: &mut Settings, container: &Container) {
         Seccomp::Profile { json, .. } => Some(with_details("FILE", [Some(mounts::content(json))])),
     };
     all.optional("security_opt", profile.map(|profile| format!("seccomp={profile}")));
-    all.list("security_opt", container.gains_privileges.then_some("no-new-privileges:false"));
+    all.list("security_opt", container.privileges_option());
     for namespace in &container.host_namespaces {
         all.set(namespace.key(), "host");
     }
