@@ -341,7 +341,7 @@ on_containers! {
              dmesg; cat /proc/kcore; ls -A /sys/firmware | wc -l",
         )).await;
         assert!(printed.contains("NoNewPrivs:\t1") && printed.contains("Seccomp:\t2"), "{printed}");
-        assert!(printed.contains("CapEff:\t00000000000404fb") && printed.contains("CapBnd:\t00000000000404fb"), "{printed}");
+        assert!(printed.contains("CapEff:\t00000000a00405fb") && printed.contains("CapBnd:\t00000000a00405fb"), "{printed}");
         assert_eq!(printed.matches("Operation not permitted").count(), 3, "{printed}");
         assert!(printed.contains("dmesg: ") && printed.contains("\n0\n"), "{printed}");
         // Threads, processes and networking are allowed. Namespaces and kernel cryptography are not.
@@ -384,7 +384,7 @@ for call in ((400,), (9999,), (468,), (248,), (101, 0, 0, 0, 0), (159, ctypes.cr
         // The capability that loads the filter does not stay, not even in an init that executes no program.
         let status = host(&["grep", "-hE", "^Cap(Prm|Eff)", "/proc/1/status", "/proc/self/status"]);
         let status = with(status, |c| (c.gains_privileges, c.init) = (true, true));
-        assert_eq!(peer.run(status).await.1, "CapPrm:\t00000000000404fb\nCapEff:\t00000000000404fb\n".repeat(2));
+        assert_eq!(peer.run(status).await.1, "CapPrm:\t00000000a00405fb\nCapEff:\t00000000a00405fb\n".repeat(2));
         let claim = peer.start(host(&["sleep", "60"]));
         peer.running(claim).await;
         assert_eq!(super::support::session::exec(&peer, claim, &command).await.output, wanted);

@@ -17,9 +17,9 @@ async fn each_standard_mount_exists_once_with_its_restrictions() {
         ("/dev/mqueue", "rw,nosuid,nodev,noexec"),
         ("/sys", "ro,nosuid,nodev,noexec"),
         ("/sys/fs/cgroup", "ro,nosuid,nodev,noexec"),
-        ("/etc/hostname", "ro,nosuid,nodev"),
-        ("/etc/hosts", "ro,nosuid,nodev"),
-        ("/etc/resolv.conf", "ro,nosuid,nodev"),
+        ("/etc/hostname", "rw,nosuid,nodev"),
+        ("/etc/hosts", "rw,nosuid,nodev"),
+        ("/etc/resolv.conf", "rw,nosuid,nodev"),
     ] {
         let rows = table.lines().map(|line| line.split(' ').collect::<Vec<_>>());
         let found: Vec<&str> = rows.filter(|row| row[1] == path).map(|row| row[3]).collect();
