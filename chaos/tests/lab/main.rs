@@ -32,6 +32,7 @@ mod lab_docker_habits;
 mod lab_doctor;
 mod lab_examples;
 mod lab_examples_cassandra;
+mod lab_examples_docker;
 mod lab_examples_guestbook;
 mod lab_examples_hadoop;
 mod lab_examples_kafka;
