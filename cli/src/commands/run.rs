@@ -214,7 +214,7 @@ impl Following<'_> {
 
     /// Prints a line as JSON. Output is printed in whole lines, and before the state that ends it.
     fn print_json(&mut self, line: LogLine) -> Result<(), Failure> {
-        if matches!(&line, LogLine::State(row) if row.state != "running") {
+        if matches!(&line, LogLine::State(row) if ends_output(self.row.as_ref(), row)) {
             self.flush_json()?;
         }
         self.json.add(line).iter().try_for_each(|line| self.out.json_line(line))
@@ -284,6 +284,12 @@ impl Following<'_> {
     }
 }
 
+/// Whether no more output of the attempt follows a state. Output comes straight from the task's machine, so it can
+/// overtake the states that precede `running`.
+fn ends_output(before: Option<&TaskRow>, row: &TaskRow) -> bool {
+    has_ended(row) || before.is_some_and(|before| before.claim.is_some() && before.claim != row.claim)
+}
+
 /// Builds the error for unreadable output. It includes the task's exit code, which `rialto` no longer exits with.
 fn unreadable(row: &TaskRow, why: String) -> Failure {
     let end = row.exit_code.map_or(row.state.clone(), |code| format!("exited with code {code}"));
@@ -294,6 +300,24 @@ fn unreadable(row: &TaskRow, why: String) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_state_that_arrives_late_does_not_split_a_line() {
+        let row = |state: &str, claim: Option<&str>| -> TaskRow {
+            let row = json!({
+                "task": "a.run.1", "app": "a", "service": "run", "slot": "1", "state": state, "ports": [], "attempt": 1,
+                "claim": claim,
+            });
+            serde_json::from_value(row).unwrap()
+        };
+        let accepted = row("accepted", Some("a"));
+        assert!(!ends_output(None, &accepted));
+        assert!(!ends_output(Some(&row("pending", None)), &accepted));
+        assert!(!ends_output(Some(&accepted), &row("starting", Some("a"))));
+        assert!(ends_output(Some(&accepted), &row("exited", Some("a"))));
+        assert!(ends_output(Some(&accepted), &row("pending", None)));
+        assert!(ends_output(Some(&accepted), &row("running", Some("b"))));
+    }
 
     #[test]
     fn a_run_is_named_after_its_change() {
