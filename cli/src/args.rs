@@ -14,6 +14,7 @@ mod containers;
 mod contexts;
 mod forwarding;
 mod frameworks;
+mod frequent;
 mod help;
 mod images;
 mod inspect;
@@ -80,10 +81,12 @@ pub use ui::Ui;
 pub use upgrade::{Upgrade, UpgradeAction};
 pub use volumes::{MoveVolume, OneVolume, PromoteVolume, Secret, Volume};
 
+pub type Args = Root<CliCommand>;
+
 /// Run containers on a masterless cluster. Every command works through any peer.
 #[derive(Debug, Parser)]
 #[command(name = "rialto", version, max_term_width = 100, disable_help_subcommand = true)]
-pub struct Args {
+pub struct Root<C: Subcommand> {
     #[command(flatten)]
     pub endpoint: EndpointArgs,
     /// Act on this namespace [default: `default`].
@@ -93,7 +96,7 @@ pub struct Args {
     #[arg(short, long, global = true, display_order = 100, value_enum, default_value_t, value_name = "FORMAT")]
     pub output: Format,
     #[command(subcommand)]
-    pub subcommand: CliCommand,
+    pub subcommand: C,
 }
 
 /// The options that select the peer to connect to.

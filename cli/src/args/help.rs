@@ -6,9 +6,10 @@ use std::convert::identity;
 use std::ffi::OsString;
 use std::fmt::Write;
 
+use clap::error::ErrorKind;
 use clap::{Arg, Command, CommandFactory, FromArgMatches};
 
-use super::{Args, CliCommand, run};
+use super::{Args, CliCommand, frequent, run};
 
 /// The headings of `rialto --help` and the commands under each, in display order.
 pub(super) const HEADINGS: &[(&str, &[&str])] = &[
@@ -113,6 +114,11 @@ pub fn parse(version: &'static str) -> Result<Args, clap::Error> {
 /// Parses a command line. `run` has two grammars, because it takes either an image or `--service`.
 pub fn parse_words(version: &'static str, words: &[OsString]) -> Result<Args, clap::Error> {
     let parse_with = |adapt: fn(Command) -> Command| {
+        let quick = adapt(frequent::grammar(words).version(version)).try_get_matches_from(words);
+        match quick.and_then(|mut matches| Args::from_arg_matches_mut(&mut matches)) {
+            Err(error) if error.kind() != ErrorKind::DisplayVersion => {}
+            parsed => return parsed,
+        }
         let mut command = adapt(command().version(version));
         let mut matches = command.try_get_matches_from_mut(words)?;
         Args::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
