@@ -1,7 +1,8 @@
-//! The memory allocator of `rialtod`: mimalloc, except in the processes of a volume's copy and of the tunnel.
+//! The memory allocator of `rialtod`: mimalloc, except in the CLI, the shims, a volume's copy and the tunnel.
 //!
 //! A copy locks its memory, and its threads sleep with freed buffers. mimalloc could return neither to the kernel. The
-//! tunnel allocates rarely, so mimalloc would keep the memory of each large table that it has parsed.
+//! tunnel allocates rarely, so mimalloc would keep the memory of each large table that it has parsed. The CLI and a shim do
+//! so little work that mimalloc's page faults cost more than it saves.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +25,7 @@ static BEFORE_MAIN: extern "C" fn() = avoid_huge_pages;
 #[unsafe(link_section = ".init_array")]
 static AFTER_CONSTRUCTORS: extern "C" fn() = choose_allocator;
 
-/// With transparent huge pages, mimalloc holds megabytes more in each shim, and tens of megabytes more in the peer.
+/// With transparent huge pages, mimalloc holds tens of megabytes more in the peer.
 /// Child processes inherit the setting, so it is undone before a user's program starts.
 extern "C" fn avoid_huge_pages() {
     let _ = nix::sys::prctl::set_thp_disable(true);
@@ -32,7 +33,9 @@ extern "C" fn avoid_huge_pages() {
 
 extern "C" fn choose_allocator() {
     let has_role = |role| std::env::args_os().take(2).eq(["rialtod", role]);
-    USES_C_LIBRARY.store(has_role("volume") || has_role("tunnel"), Ordering::Relaxed);
+    let is_small =
+        std::env::args_os().next().is_some_and(|name| name == "rialto-shim" || !super::is_daemon(name.as_ref()));
+    USES_C_LIBRARY.store(is_small || has_role("volume") || has_role("tunnel"), Ordering::Relaxed);
 }
 
 struct Allocator;
