@@ -110,7 +110,7 @@ impl Tables {
             frame += &ports::table(names);
         }
         let ports = desired.separation.map(|_| ports::rules(desired));
-        let main = Main { frame: nft::join_blocks(&frame), rules, ports, access: Access::of(desired) };
+        let main = Main { frame, rules, ports, access: Access::of(desired) };
         let mut state = shared.state.lock().await;
         let may_remain = main.ports.is_none() && state.main.as_ref().is_none_or(|before| before.ports.is_some());
         if may_remain && nft::shown("bridge", &names.table).await.is_some() {
@@ -219,7 +219,8 @@ impl Shared {
             self.read_changes(state);
             let Some(main) = &state.main else { return Ok(()) };
             let content = main.script(&self.names, &rules::bare(), None);
-            let script = [main.frame.as_str(), &content, state.guard.as_deref().unwrap_or_default()].concat();
+            let script =
+                [nft::join_blocks(&main.frame).as_str(), &content, state.guard.as_deref().unwrap_or_default()].concat();
             state.damaged = false;
             if let Err(error) = self.run(state, &script).await {
                 state.damaged = true;

@@ -60,6 +60,9 @@ async fn follow(cx: &Context, network: &Network, mut listeners: Listeners, etcd:
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut check_is_near, mut is_tick) = (false, false);
     let mut pace = Pace::full();
+    // Whether only a change of the brain's view has followed a successful update. Most such changes leave the network alone.
+    let mut is_settled = false;
+    let mut served_on_host = false;
     loop {
         let only = match &scope {
             Scope::Everything => None,
@@ -90,8 +93,9 @@ async fn follow(cx: &Context, network: &Network, mut listeners: Listeners, etcd:
         round_trip_ms.into_iter().for_each(|ms| network.set_round_trip_ms(ms));
         reconciler.set_serves_on_host(serves_on_host);
         is_tick = false;
-        replace(&mut apps, &scope, changed_apps);
-        replace(&mut host_ports, &scope, changed_ports);
+        is_settled &= replace(&mut apps, &scope, changed_apps);
+        is_settled &= replace(&mut host_ports, &scope, changed_ports);
+        is_settled &= std::mem::replace(&mut served_on_host, serves_on_host) == serves_on_host && cluster.is_none();
         if let Some((new_machines, pairs, new_tenancy, proxy, floating)) = cluster {
             (machines, tenancy) = (new_machines, new_tenancy);
             reconciler.set_pairs(pairs, &mut machines);
@@ -107,29 +111,33 @@ async fn follow(cx: &Context, network: &Network, mut listeners: Listeners, etcd:
             listeners: &listeners,
             etcd,
         });
-        let applied = reconciler.apply(&machines, &apps, separation).await;
+        let applied = if is_settled { Ok(()) } else { reconciler.apply(&machines, &apps, separation).await };
+        is_settled = false;
         match &applied {
             Ok(()) => succeeded(),
             Err(error) => failed(format!("cannot configure the task network: {error}")),
         }
         tokio::select! {
-            changed = changes.changed() => changed.or_closed()?,
-            _ = ticks.tick() => {
-                (check_is_near, is_tick) = (false, true);
-                reconciler.look_again().await;
-            }
-            () = reconciler.firewall_changed(), if !check_is_near => {
-                check_is_near = true;
-                ticks.reset_after(FIREWALL_DELAY);
-            }
-            () = reconciler.needs_repair() => reconciler.device_changed(),
-            Ok(()) = probe_results.changed() => {}
-            Ok(()) = path_changes.changed() => {}
-            Ok(()) = findings.changed() => {}
-            Ok(()) = tunnel.changed() => reconciler.device_changed(),
-            Ok(()) = doctor_probes.changed() => {}
-            () = sleep(RETRY_INTERVAL), if applied.is_err() => {}
+                   changed = changes.changed() => {
+        changed.or_closed()?;
+        is_settled = applied.is_ok();
         }
+                   _ = ticks.tick() => {
+                       (check_is_near, is_tick) = (false, true);
+                       reconciler.look_again().await;
+                   }
+                   () = reconciler.firewall_changed(), if !check_is_near => {
+                       check_is_near = true;
+                       ticks.reset_after(FIREWALL_DELAY);
+                   }
+                   () = reconciler.needs_repair() => reconciler.device_changed(),
+                   Ok(()) = probe_results.changed() => {}
+                   Ok(()) = path_changes.changed() => {}
+                   Ok(()) = findings.changed() => {}
+                   Ok(()) = tunnel.changed() => reconciler.device_changed(),
+                   Ok(()) = doctor_probes.changed() => {}
+                   () = sleep(RETRY_INTERVAL), if applied.is_err() => {}
+               }
         if let Some(turn) = pace.next_turn(Instant::now()) {
             sleep_until(turn).await;
         }
@@ -154,10 +162,12 @@ impl Pace {
     }
 }
 
-/// Replaces the entries of the apps in `scope`.
-fn replace<T>(entries: &mut BTreeMap<String, T>, scope: &Scope, changed: BTreeMap<String, T>) {
+/// Replaces the entries of the apps in `scope`. Returns whether they are the same as before.
+fn replace<T: PartialEq>(entries: &mut BTreeMap<String, T>, scope: &Scope, changed: BTreeMap<String, T>) -> bool {
+    let is_same = entries.iter().filter(|(key, _)| scope.holds(key)).eq(&changed);
     entries.retain(|key, _| !scope.holds(key));
     entries.extend(changed);
+    is_same
 }
 
 /// Serves DNS to tasks at the gateway address. The rules lead their queries from port 53 to [`DNS_PORT`].
@@ -195,6 +205,16 @@ async fn bind(network: &Network, address: SocketAddr) -> Dns {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_equal_replacement_counts_as_no_change() {
+        let mut entries = BTreeMap::from([("other".to_owned(), 0)]);
+        let scope = Scope::Apps(["shop".to_owned()].into());
+        let mut set = |value: Option<u8>| {
+            replace(&mut entries, &scope, value.map(|value| ("shop".to_owned(), value)).into_iter().collect())
+        };
+        assert_eq!([None, Some(1), Some(1), Some(2), None].map(&mut set), [true, false, true, false, false]);
+    }
 
     #[test]
     fn only_updates_beyond_a_burst_wait() {
