@@ -16,6 +16,7 @@
 //! | Modules | Purpose |
 //! |---|---|
 //! | [`namespace`], `spare_namespace` | The network namespace of a task; keeps one ready |
+//! | `removals` | Removes the links of ended tasks between starts |
 //! | [`path`](mod@path) | Chooses between a direct route and VXLAN |
 //! | `fallback`, `ping` | Detects a direct route that the network blocks, and replaces it with VXLAN |
 //! | `vxlan_address` | Finds the address at which VXLAN reaches a machine |
@@ -82,6 +83,7 @@ pub mod probe;
 mod proxy_ports;
 mod published_ports;
 mod reconciler;
+mod removals;
 mod report;
 mod return_probe;
 mod routes;
@@ -155,8 +157,7 @@ struct Inner {
     machine: Arc<Namespace>,
     netlink: Netlink,
     spare: spare_namespace::SpareNamespace,
-    /// Held while a task's link is removed. Meanwhile, the kernel removes the links of other ended tasks in one batch.
-    detaching: tokio::sync::Mutex<()>,
+    removals: removals::Removals,
     local_net: watch::Sender<Option<LocalNetwork>>,
     sources: Sources,
     probes: probe::Registry,
@@ -265,7 +266,7 @@ impl Network {
             machine,
             netlink,
             spare: Default::default(),
-            detaching: Default::default(),
+            removals: removals::Removals::new(),
             local_net: watch::Sender::new(None),
             probes: Default::default(),
             overflow: Mutex::default(),
@@ -348,6 +349,7 @@ impl Network {
     ) -> Result<(Namespace, impl Future<Output = Result<Namespace, String>> + use<>), String> {
         let describe = |error: io::Error| format!("cannot set up the task's network: {error}");
         let local_net = local_net_for(address, self.0.local_net.subscribe()).await?;
+        self.before_start(&link_of(claim)).await;
         let new = self.0.spare.take(&self.0.machine).map_err(describe)?;
         let (namespace, unlinked) = new.open().await.map_err(describe)?;
         let (outer, gateway, group) = (link_of(claim), local_net.subnet.gateway(), self.0.names.group);
@@ -366,29 +368,26 @@ impl Network {
         restricted.map_err(|error| format!("cannot restrict the task's routes: {error}"))
     }
 
-    /// Removes a task's interface. The kernel also removes it with the namespace, but only after a delay.
-    pub async fn detach(&self, claim: ClaimId) {
-        let (link, _alone) = (link_of(claim), self.0.detaching.lock().await);
-        if let Err(error) = self.0.machine.configure(async move |host| host.delete(&link).await).await {
-            tracing::debug!(%claim, %error, "cannot remove the task's network interface");
-        }
-    }
-
     /// Removes the interfaces of all tasks except those in `live`.
     pub async fn sweep(&self, live: &BTreeSet<ClaimId>) -> io::Result<()> {
         let Some(bridge) = self.0.netlink.index(&self.0.names.bridge).await? else { return Ok(()) };
         let live: BTreeSet<String> = live.iter().map(|claim| link_of(*claim)).collect();
         let links = self.0.netlink.links().await?;
-        for link in links.iter().filter(|link| link.bridge == Some(bridge) && !live.contains(&link.name)) {
-            self.0.netlink.delete(&link.name).await?;
+        for link in links.into_iter().filter(|link| link.bridge == Some(bridge)) {
+            match live.contains(&link.name) {
+                true => self.0.removals.adopt(link.name),
+                false => self.0.netlink.delete(&link.name).await?,
+            }
         }
         Ok(())
     }
 
     /// Turns isolation on or off for all bridge ports, and adds them to the peer's group. Returns their names.
     async fn isolate(&self, bridge: u32, isolated: bool) -> io::Result<BTreeSet<String>> {
+        let _frozen = self.0.removals.freeze().await;
+        let ended = self.0.removals.ended();
         let mut links = self.0.netlink.links().await?;
-        links.retain(|link| link.bridge == Some(bridge));
+        links.retain(|link| link.bridge == Some(bridge) && !ended.contains(&link.name));
         for link in &links {
             self.0.netlink.port(&link.name, bridge, self.0.names.group, isolated).await?;
         }

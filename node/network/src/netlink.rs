@@ -214,6 +214,11 @@ impl Netlink {
         self.made(name).await
     }
 
+    /// Disables an interface.
+    pub async fn set_down(&self, name: &str) -> io::Result<()> {
+        self.handle.link().set(LinkUnspec::new_with_name(name).down().build()).execute().await.map_err(to_io_error)
+    }
+
     /// Creates a task's veth pair from inside its namespace: `eth0` here, and `outer` in the namespace `machine`.
     pub async fn task_link(
         &self,

@@ -481,9 +481,9 @@ impl Supervisor {
     pub async fn end(self: &Arc<Self>, claim: ClaimId, exit: &Exit, stop_requests: &watch::Receiver<StopRequest>) {
         self.report_change(claim, Phase::Ended, exit.report()).await;
         self.config.deadlines.forget(&claim);
-        if let Some(network) = &self.config.network {
+        if let Some(network) = self.config.network.clone() {
             sleep(TEARDOWN_DELAY).await;
-            network.detach(claim).await;
+            self.job(async move { network.retire(claim).await });
         }
         if stop_requests.borrow().forget {
             self.archive_and_forget(claim);

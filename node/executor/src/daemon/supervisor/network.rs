@@ -50,7 +50,11 @@ impl Supervisor {
         let ((namespace, link), is_internal) = (network.begin_attach(claim, address).await?, options.internal);
         let connect = async move {
             let namespace = link.await?;
-            if is_internal { network.make_internal(&namespace, address).await } else { Ok(()) }
+            if is_internal {
+                network.make_internal(&namespace, address).await?;
+            }
+            network.keep(claim, namespace);
+            Ok(())
         };
         Ok((Some(namespace), Some(connect.boxed())))
     }
