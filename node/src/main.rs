@@ -207,8 +207,8 @@ fn wait_for<T>(future: impl Future<Output = T>) -> anyhow::Result<T> {
     // Two workers are enough for a peer; more would only use memory.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
-        // The pools of imports, unpacking and scans hold up to 45 of these threads for long.
-        .max_blocking_threads(80)
+        // The pools of imports, unpacking and scans hold up to 53 of these threads for long.
+        .max_blocking_threads(88)
         .thread_stack_size(1 << 20)
         .enable_all()
         .build()

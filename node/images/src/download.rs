@@ -2,14 +2,15 @@
 //! blob.
 
 use std::fs::File;
-use std::io::{self, SeekFrom};
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 
 use futures::StreamExt;
+use rialto_node_base::background::spawn_blocking;
 use rialto_primitives::Backoff;
-use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 use tokio::sync::watch;
 
 use super::blob::{Digest, Hashing, check};
@@ -33,6 +34,8 @@ const WRITE_BYTES: usize = 128 << 10;
 pub struct Download {
     /// Held while downloading. Other pulls wait for it and then find the blob in the store.
     mutex: tokio::sync::Mutex<()>,
+    /// Held while a pull unpacks the blob behind the download.
+    pub following: tokio::sync::Mutex<()>,
     /// The number of bytes in `partial/`.
     pub at: watch::Sender<u64>,
     /// Set while this peer receives the blob from the peer that was elected to pull it.
@@ -125,7 +128,7 @@ impl Images {
     ) -> Result<(), RegistryError> {
         let partial = self.partial_file(&blob.digest);
         let (mut seen, resumed) = self.so_far(blob, &partial, source).await?;
-        let mut file = tokio::fs::OpenOptions::new().create(true).truncate(false).write(true).open(&partial).await?;
+        let file = tokio::fs::OpenOptions::new().create(true).truncate(false).write(true).open(&partial).await?;
         if seen.bytes < blob.bytes || blob.bytes == 0 {
             let opened = sources.open(source, blob, seen.bytes).await;
             if resumed && opened.as_ref().is_err_and(|error| error.kind == Kind::Refused) {
@@ -137,8 +140,8 @@ impl Images {
                 seen = Hashing::new(io::sink());
             }
             file.set_len(seen.bytes).await?;
-            file.seek(SeekFrom::Start(seen.bytes)).await?;
-            self.write(blob, &mut stream, &mut seen, &mut file, download, progress).await?;
+            let writer = Arc::new(file.try_clone().await?.into_std().await);
+            self.write(blob, &mut stream, &mut seen, &writer, download, progress).await?;
         }
         if let Err(error) = check(&seen, &blob.digest, blob.bytes) {
             tokio::fs::remove_file(&partial).await?;
@@ -187,7 +190,7 @@ impl Images {
         blob: &BlobRef,
         stream: &mut Bytes,
         seen: &mut Hashing<io::Sink>,
-        file: &mut tokio::fs::File,
+        file: &Arc<File>,
         download: &Download,
         progress: &Progress,
     ) -> Result<(), RegistryError> {
@@ -209,8 +212,10 @@ impl Images {
             }
             let is_over = broken.is_some() || seen.bytes >= blob.bytes;
             if is_over || held.len() >= WRITE_BYTES {
-                file.write_all(&held).await?;
-                file.flush().await?;
+                let file = file.clone();
+                let offset = seen.bytes - held.len() as u64;
+                let written = spawn_blocking(move || file.write_all_at(&held, offset).map(|()| held));
+                held = written.await.map_err(io::Error::other)??;
                 held.clear();
                 download.at.send_replace(seen.bytes);
             }

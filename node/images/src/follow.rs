@@ -1,17 +1,16 @@
 //! Streams a blob to another peer while this peer is still downloading it.
 
-use std::io::{self, SeekFrom};
+use std::io;
+use std::os::unix::fs::FileExt;
 
-use bytes::BytesMut;
 use futures::StreamExt;
-use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::task::JoinHandle;
 
 use super::fetch::Bytes;
 use super::manifest::BlobRef;
-use super::{ImageError, Images, Lease};
+use super::{ImageError, Images, Lease, blocking};
 
-const READ_BYTES: usize = 256 << 10;
+const READ_BYTES: u64 = 256 << 10;
 
 struct Follow {
     images: Images,
@@ -64,24 +63,23 @@ impl Follow {
     }
 
     async fn read(&mut self, there: u64) -> io::Result<bytes::Bytes> {
-        // The file may be renamed from partial to complete between the attempts.
-        let (whole, partial) = (self.images.blob_file(&self.blob.digest), self.images.partial_file(&self.blob.digest));
-        let mut file = match tokio::fs::File::open(&whole).await {
-            Ok(file) => file,
-            Err(_) => match tokio::fs::File::open(&partial).await {
-                Ok(file) => file,
-                Err(_) => tokio::fs::File::open(&whole).await?,
-            },
-        };
-        file.seek(SeekFrom::Start(self.sent)).await?;
-        let length = (there - self.sent).min(READ_BYTES as u64);
-        let mut bytes = BytesMut::with_capacity(length as usize);
-        let mut rest = file.take(length);
-        while rest.read_buf(&mut bytes).await? > 0 {}
+        let images = self.images.clone();
+        let digest = self.blob.digest.clone();
+        let offset = self.sent;
+        let read = blocking(move || {
+            let mut bytes = vec![0; (there - offset).min(READ_BYTES) as usize];
+            let count = images.open_growing(&digest)?.read_at(&mut bytes, offset)?;
+            bytes.truncate(count);
+            Ok(bytes)
+        });
+        let bytes = read.await.map_err(|error| match error {
+            ImageError::Io(error) => error,
+            other => io::Error::other(other),
+        })?;
         if bytes.is_empty() {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the download restarted from the beginning"));
         }
         self.sent += bytes.len() as u64;
-        Ok(bytes.freeze())
+        Ok(bytes.into())
     }
 }

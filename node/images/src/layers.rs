@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -123,11 +123,36 @@ impl Images {
         if found != *id {
             return Err(ImageError::Invalid(format!("layer {blob} unpacks to {found}, but the image specifies {id}")));
         }
+        self.add_layer(&root, name, &implied)
+    }
+
+    /// Unpacks a layer that is still downloading. It takes the layer's mutex only at the end, because a download can
+    /// stall.
+    pub(super) fn unpack_stream(
+        &self,
+        packed: impl io::Read,
+        id: &Digest,
+        name: &str,
+        budget: &Budget,
+    ) -> Result<(), ImageError> {
+        let incoming = self.incoming()?;
+        let root = incoming.path().join("layer");
+        let Some(Unpacked { digest, implied }) = unpack::layer(packed, &root, None, budget)? else { return Ok(()) };
+        if digest != *id {
+            return Err(ImageError::Invalid(format!("the layer unpacks to {digest}, but the image specifies {id}")));
+        }
+        let mutex = self.layer_mutex(name);
+        let _guard = mutex.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.path("layers").join(name).is_dir() { Ok(()) } else { self.add_layer(&root, name, &implied) }
+    }
+
+    /// Moves an unpacked layer into the store. The caller holds the layer's mutex.
+    fn add_layer(&self, root: &Path, name: &str, implied: &[PathBuf]) -> Result<(), ImageError> {
         self.forget_sum(name);
         // The marker reaches the disk before the layer's rename, because the journal preserves the order.
         let implied: Vec<&[u8]> = implied.iter().map(|path| path.as_os_str().as_bytes()).collect();
         fs::write(self.path("unsettled").join(name), implied.join(&0))?;
-        fs::rename(&root, &place)?;
+        fs::rename(root, self.path("layers").join(name))?;
         Ok(())
     }
 

@@ -26,6 +26,7 @@
 //! | `gate`, `throttle` | Caching, back-off and rate limits of registry requests, across the cluster |
 //! | `import`, `docker_archive` | Importing archives |
 //! | `layers`, `unpack`, `tar_entries`, `implicit_dirs`, `lower_links` | Unpacking layers |
+//! | `streaming`, `writeback` | Unpacking a layer and writing it to the disk while it is downloading |
 //! | `tar_sparse` | Sparse files in the backups of volumes |
 //! | `integrity`, `layer_sums`, `repair` | Detecting and repairing damaged files |
 //! | `namespaces` | A separate store for each namespace |
@@ -67,10 +68,12 @@ mod repair;
 mod resolve;
 mod restore;
 mod shipped;
+mod streaming;
 pub mod tar_entries;
 pub mod tar_sparse;
 mod throttle;
 mod unpack;
+mod writeback;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

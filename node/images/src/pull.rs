@@ -1,4 +1,4 @@
-//! Pulls an image: fetches its manifest and blobs, and unpacks each layer while others are still downloading.
+//! Pulls an image: fetches its manifest and blobs, and unpacks the layers while they are downloading.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
@@ -24,6 +24,7 @@ use super::registry::Registry;
 use super::registry_config::Endpoint;
 use super::resolve::DEPTH_MAX;
 use super::throttle::Purpose;
+use super::unpack::Budget;
 use super::{ImageError, ImageInfo, Images, Lease, Origin, blocking};
 
 /// The most layers of one image to process concurrently.
@@ -242,7 +243,7 @@ impl Images {
         self.unpacking(move || images.install(&name, &indexes, &bytes, origin, is_pinned)).await
     }
 
-    /// Downloads the layers and unpacks each as soon as it is complete.
+    /// Downloads the layers and unpacks them meanwhile.
     ///
     /// After a failure, the downloads in progress finish. Otherwise each retry would request them again.
     async fn pull_layers(
@@ -256,30 +257,12 @@ impl Images {
         let layers = manifest.layers.iter().zip(&config.layers).zip(self.layer_names(&config.layers));
         let pulls = layers.map(|((layer, id), name)| {
             let budget = budget.clone();
-            let unpack = move || {
-                let (images, packed, id) = (self.clone(), layer.digest.clone(), id.clone());
-                let (name, budget) = (name.clone(), budget.clone());
-                self.unpacking(move || images.unpack(&packed, &id, &name, None, &budget))
-            };
             let pull = async move {
-                if has_failed.load(Ordering::Relaxed) {
-                    return Ok(());
+                match has_failed.load(Ordering::Relaxed) {
+                    true => Ok(()),
+                    false if is_shipped(sources.image) => self.obtain(layer, sources, progress).await,
+                    false => self.pull_layer(layer, id, &name, &budget, sources, progress).await,
                 }
-                self.obtain(layer, sources, progress).await?;
-                if is_shipped(sources.image) {
-                    return Ok(());
-                }
-                progress.is(layer, LayerState::Unpacking);
-                match unpack().await {
-                    // The store already had the blob, but it was damaged.
-                    Err(ImageError::Missing(_)) => {
-                        self.obtain(layer, sources, progress).await?;
-                        unpack().await?;
-                    }
-                    unpacked => unpacked?,
-                }
-                progress.is(layer, LayerState::Ready);
-                Ok::<(), ImageError>(())
             };
             pull.boxed()
         });
@@ -290,6 +273,42 @@ impl Images {
             all = all.and(pulled);
         }
         all
+    }
+
+    async fn pull_layer(
+        &self,
+        layer: &BlobRef,
+        id: &Digest,
+        name: &str,
+        budget: &Arc<Budget>,
+        sources: &Sources<'_>,
+        progress: &Progress,
+    ) -> Result<(), ImageError> {
+        let download = async {
+            self.obtain(layer, sources, progress).await?;
+            progress.is(layer, LayerState::Unpacking);
+            Ok(())
+        };
+        let unpack = || {
+            let images = self.clone();
+            let packed = layer.digest.clone();
+            let id = id.clone();
+            let name = name.to_owned();
+            let budget = budget.clone();
+            self.unpacking(move || images.unpack(&packed, &id, &name, None, &budget))
+        };
+        if !self.unpack_during(download, layer, id, name, budget).await? {
+            match unpack().await {
+                // The store already had the blob, but it was damaged.
+                Err(ImageError::Missing(_)) => {
+                    self.obtain(layer, sources, progress).await?;
+                    unpack().await?;
+                }
+                unpacked => unpacked?,
+            }
+        }
+        progress.is(layer, LayerState::Ready);
+        Ok(())
     }
 }
 

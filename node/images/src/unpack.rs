@@ -25,6 +25,7 @@ use super::ImageError;
 use super::blob::{Digest, Hashing};
 use super::lower_links;
 use super::tar_entries::{self, TarEntry};
+use super::writeback::Writeback;
 
 /// The most bytes of directory paths to keep in memory while unpacking an image.
 const PATH_BYTES_MAX: u64 = 256 << 20;
@@ -294,10 +295,17 @@ impl Layer<'_> {
     /// Writes a file's content in larger pieces than `io::copy` does.
     fn copy(&self, content: &mut dyn Read, file: &mut File) -> io::Result<()> {
         let mut buffer = self.buffer.borrow_mut();
+        let mut writeback = Writeback::default();
         loop {
             match content.read(&mut buffer) {
-                Ok(0) => return Ok(()),
-                Ok(count) => file.write_all(&buffer[..count])?,
+                Ok(0) => {
+                    writeback.finish(file);
+                    return Ok(());
+                }
+                Ok(count) => {
+                    file.write_all(&buffer[..count])?;
+                    writeback.add(file, count);
+                }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }

@@ -17,5 +17,6 @@ mod hostile;
 mod registry;
 mod speed;
 mod store;
+mod streaming;
 pub mod support;
 mod unpack;

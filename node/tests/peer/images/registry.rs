@@ -23,7 +23,7 @@ fn store(data: &Path, registries: Registries) -> Images {
 }
 
 /// Returns incompressible bytes.
-fn noise(seed: u64, bytes: usize) -> Vec<u8> {
+pub fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut step = || {
         state ^= state << 13;
