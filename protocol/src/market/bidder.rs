@@ -126,6 +126,8 @@ pub struct Bidder {
     pub claims: BTreeMap<ClaimId, LocalClaim>,
     /// The claims that have not ended. The ended ones may be far more numerous.
     live: BTreeSet<ClaimId>,
+    /// Those among them that have joined the network of another claim.
+    guests: BTreeSet<ClaimId>,
     by_bid: BTreeMap<BidId, Vec<(String, ClaimId)>>,
     /// The total resources of active claims and of volumes, without accounting for preemption.
     used: Resources,

@@ -63,7 +63,7 @@ impl Agent {
 
     /// The live local claims that have joined the network of a claim.
     pub(super) fn guests_of(&self, owner: ClaimId) -> impl Iterator<Item = &Claim> {
-        self.bidder.live().map(|mine| &mine.claim).filter(move |claim| claim.network_of == Some(owner))
+        self.bidder.guests().map(|mine| &mine.claim).filter(move |claim| claim.network_of == Some(owner))
     }
 }
 

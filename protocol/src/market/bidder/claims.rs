@@ -106,6 +106,7 @@ impl Bidder {
 
     fn allocate(&mut self, claim: &Claim) {
         self.live.insert(claim.id);
+        self.guests.extend(claim.network_of.map(|_| claim.id));
         self.used.add(&claim.need);
         self.addresses.extend(claim.address);
         if !claim.takes_over.is_empty() {
@@ -118,6 +119,7 @@ impl Bidder {
         self.holds.remove(claim);
         self.timed.remove(claim);
         self.live.remove(claim);
+        self.guests.remove(claim);
         self.measured.remove(claim);
         if let Some(mine) = self.claims.get_mut(claim) {
             self.used.sub(&mine.claim.need);
@@ -160,6 +162,11 @@ impl Bidder {
     /// The claims that have not ended.
     pub(crate) fn live(&self) -> impl Iterator<Item = &LocalClaim> {
         self.live.iter().filter_map(|id| self.claims.get(id)).filter(|mine| !mine.claim.state.has_ended())
+    }
+
+    /// The live claims that have joined the network of another claim.
+    pub(crate) fn guests(&self) -> impl Iterator<Item = &LocalClaim> {
+        self.guests.iter().filter_map(|id| self.claims.get(id)).filter(|mine| !mine.claim.state.has_ended())
     }
 
     /// The claims that have a maximum run time.
