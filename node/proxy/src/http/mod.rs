@@ -1,6 +1,6 @@
 //! HTTP between an accepted, decrypted connection and the backends.
 //!
-//! The process has one [`Proxy`]. Each worker thread runs a current-thread runtime with a `LocalSet`, and has one
+//! The process has one [`Proxy`]. Each worker thread runs a `LocalRuntime`, and has one
 //! [`Worker`], which owns that thread's connections to backends. A request never leaves its thread.
 //!
 //! A request passes through [`client`], [`request`], [`gate`], [`connect`], [`forward`] and [`response`], in that order.
@@ -198,7 +198,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Must be called inside a `LocalSet`.
+    /// Must be called inside a `LocalRuntime` or a `LocalSet`.
     pub fn new(proxy: Arc<Proxy>) -> Rc<Self> {
         let mut updates = proxy.routes.subscribe();
         let routes = RefCell::new(updates.borrow_and_update().clone());

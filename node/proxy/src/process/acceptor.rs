@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 use rialto_node_process::inside::exit;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::runtime::Builder;
 use tokio::sync::mpsc;
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::tls::{Handshake, Tls};
@@ -100,9 +101,17 @@ impl Acceptor {
         let tls = Arc::new(tls);
         let start = |_| {
             let ((sender, jobs), proxy, tls) = (mpsc::unbounded_channel(), proxy.clone(), tls.clone());
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let run = move || LocalSet::new().block_on(&runtime, work(proxy, tls, jobs));
-            std::thread::Builder::new().name("proxy-worker".into()).spawn(run).map(|_| sender)
+            let (report, started) = std::sync::mpsc::sync_channel(1);
+            // Unlike a `LocalSet`, this runtime wakes its tasks without a system call. It cannot move between threads.
+            let run = move || match Builder::new_current_thread().enable_all().build_local(Default::default()) {
+                Ok(runtime) => {
+                    drop(report);
+                    runtime.block_on(work(proxy, tls, jobs));
+                }
+                Err(error) => drop(report.send(error)),
+            };
+            std::thread::Builder::new().name("proxy-worker".into()).spawn(run)?;
+            started.recv().map_or(Ok(sender), Err)
         };
         let load = Arc::new(Mutex::new(Load { max, workers: vec![0; workers], clients: HashMap::new() }));
         let workers = (0..workers).map(start).collect::<io::Result<_>>()?;
