@@ -44,7 +44,7 @@ pub fn measure(results: &mut Results, total: usize) -> Result<()> {
         }
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(submit_runs(&clients, total, sample))?;
+    runtime.block_on(submit_runs(&clients, 0..total, sample))?;
 
     let overall = total as f64 / began.elapsed().as_secs_f64();
     results.add(format!("{total} single runs, 32 in flight"), "/s", vec![overall], Target::AtLeast(600.0));

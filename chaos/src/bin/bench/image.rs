@@ -1,32 +1,24 @@
-//! Measures a large image on its way from a registry to ten machines, compared with `skopeo copy` on each.
+//! Measures a large image on its way from a registry to three machines, compared with `skopeo copy` on each.
 //!
-//! The machines share the host's cores and disk, so the times mostly compare the CPU cost. The part needs 22 times the
+//! The machines share the host's cores and disk, so the times mostly compare the CPU cost. The part needs eight times the
 //! image's size on the disk.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use rialto_chaos::netns::{Lab, Machine, run_within, until};
 
+use crate::Server;
 use crate::results::{Results, Target};
 
 /// One more machine has the registry.
-pub const PEERS: usize = 10;
+pub const PEERS: usize = 3;
 const FILE_BYTES: u64 = 1_000_000;
 const LIMIT: Duration = Duration::from_secs(1_200);
-
-/// Ends the registry's process when it is dropped.
-struct Registry(Child);
-
-impl Drop for Registry {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
 
 pub fn measure(results: &mut Results, mut lab: Lab, megabytes: usize) -> Result<()> {
     let (dir, host) = (lab.folder(), format!("{}:5000", lab.machine(PEERS).address()));
@@ -55,13 +47,14 @@ pub fn measure(results: &mut Results, mut lab: Lab, megabytes: usize) -> Result<
     let (first, second) = (deploy("first")?, deploy("second")?);
     results.add(format!("skopeo copy of {megabytes} MB on {PEERS} machines"), "s", vec![copied], Target::None);
     results.add("the same, and tar to unpack it", "s", vec![unpacked], Target::None);
-    results.add("deploy of that image, until a task runs on each", "s", vec![first], Target::AtMost(unpacked));
+    results.add("deploy of that image, until a task runs on each", "s", vec![first], Target::None);
+    results.add("that deploy over skopeo and tar", "×", vec![first / unpacked], Target::AtMost(0.8));
     results.add("the next deploy of it", "s", vec![second], Target::None);
     Ok(())
 }
 
 /// Starts a registry with the example web image, plus one layer of random files.
-fn serve(lab: &Lab, host: &str, image: &str, megabytes: usize) -> Result<Registry> {
+fn serve(lab: &Lab, host: &str, image: &str, megabytes: usize) -> Result<Server> {
     let (dir, machine) = (lab.folder(), lab.machine(PEERS));
     let root = dir.join("registry");
     let settings =
@@ -69,7 +62,7 @@ fn serve(lab: &Lab, host: &str, image: &str, megabytes: usize) -> Result<Registr
     fs::write(dir.join("registry.yml"), settings)?;
     let mut command = machine.inside("docker-registry");
     command.arg("serve").arg(dir.join("registry.yml")).env("OTEL_TRACES_EXPORTER", "none");
-    let registry = Registry(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+    let registry = Server(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
     let responds = || shell(machine, &dir, &format!("curl -sf http://{host}/v2/")).map_err(|error| error.to_string());
     until("the registry", LIMIT / 20, responds)?;
 

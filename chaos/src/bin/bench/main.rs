@@ -3,6 +3,7 @@
 //! Three-peer benchmarks give each peer its own network, mount and UTS namespaces. The 20- and 50-peer benchmarks use
 //! the loopback interface. All peers share the host's cores.
 
+mod baseline;
 mod crun;
 mod dns;
 mod exits;
@@ -41,6 +42,7 @@ mod volume_move;
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -53,6 +55,7 @@ use results::Results;
 /// The names that `--only` accepts.
 const PARTS: &[&str] = &[
     "run",
+    "baseline",
     "start",
     "mounts",
     "running",
@@ -121,11 +124,14 @@ struct Arguments {
     /// surges [default: that of this program].
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
+    /// The directory of another build's programs for the part baseline, which is skipped without it.
+    #[arg(long, value_name = "DIR")]
+    baseline: Option<PathBuf>,
     /// The trace of the part replay, which is skipped without it. Each row has a job's ID, `cpu` or `memory`, and its use
     /// in percent for each five minutes.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// The number of the trace's samples that the part replay uses [default: 20].
+    /// The number of the trace's samples that the part replay uses [default: a day].
     #[arg(long, value_name = "N")]
     trace_samples: Option<NonZeroUsize>,
 }
@@ -141,12 +147,26 @@ impl Arguments {
     }
 
     /// Makes the machines run the programs of `--binaries`.
-    fn equip(&self, mut lab: Lab) -> Result<Lab> {
-        if let Some(dir) = self.binaries.as_deref().map(Path::canonicalize).transpose()? {
-            let binaries = Binaries { rialtod: dir.join("rialtod"), rialto: dir.join("rialto") };
-            (0..lab.len()).for_each(|index| lab.machine_mut(index).set_binaries(binaries.clone()));
-        }
-        Ok(lab)
+    fn equip(&self, lab: Lab) -> Result<Lab> {
+        equip(lab, self.binaries.as_deref())
+    }
+}
+
+/// Makes the machines run the programs in a directory.
+fn equip(mut lab: Lab, dir: Option<&Path>) -> Result<Lab> {
+    if let Some(dir) = dir.map(Path::canonicalize).transpose()? {
+        let binaries = Binaries { rialtod: dir.join("rialtod"), rialto: dir.join("rialto") };
+        (0..lab.len()).for_each(|index| lab.machine_mut(index).set_binaries(binaries.clone()));
+    }
+    Ok(lab)
+}
+
+/// Ends a server's process when it is dropped.
+struct Server(Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
     }
 }
 
@@ -168,6 +188,14 @@ fn main() -> Result<()> {
     let mut results = Results::default();
     if arguments.wants("run") {
         runs::measure(&mut results, arguments.samples(5, 30))?;
+    }
+    match arguments.baseline.as_deref() {
+        _ if !arguments.wants("baseline") => {}
+        None => println!("baseline: skipped, because it needs --baseline DIR"),
+        other => {
+            let labs = || Ok([Lab::new(baseline::PEERS)?, equip(Lab::new(baseline::PEERS)?, other)?]);
+            baseline::measure(&mut results, labs, arguments.samples(2, 9))?;
+        }
     }
     if arguments.wants("start") {
         starts::measure(&mut results, arguments.samples(2, 10))?;
@@ -268,7 +296,7 @@ fn main() -> Result<()> {
         Some(trace) => replay::measure(
             &mut results,
             trace,
-            arguments.trace_samples.map_or(arguments.samples(4, 20), NonZeroUsize::get) as u64,
+            arguments.trace_samples.map_or(arguments.samples(24, replay::DAY), NonZeroUsize::get) as u64,
         )?,
         None => println!("replay: skipped, because it needs --trace FILE"),
     }

@@ -5,12 +5,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rialto_chaos::netns::{Lab, can_mirror, resident_bytes, run_within, until};
 use rialto_protocol::api::{MIRROR_DEGRADED, MIRROR_HEALTHY, MIRROR_RESYNCING};
 
+use crate::Server;
 use crate::results::{Results, Target};
 
 const TIMEOUT: Duration = Duration::from_secs(900);
@@ -64,7 +65,7 @@ pub fn measure(results: &mut Results, lab: impl FnOnce() -> Result<Lab>, rounds:
         let initialise = format!("pgbench --host={side} --initialize --quiet --scale=10");
         until("PostgreSQL", TIMEOUT, || bench.exec(&initialise).map_err(|error| error.to_string()))?;
     }
-    for (clients, target) in [(8, 0.5), (1, 0.4)] {
+    for (clients, target) in [(8, 0.7), (1, 0.4)] {
         let what = format!("pgbench, {clients} at once");
         compare(results, &what, rounds, Target::AtLeast(target), |side| bench.pgbench(side, clients))?;
     }
@@ -74,6 +75,7 @@ pub fn measure(results: &mut Results, lab: impl FnOnce() -> Result<Lab>, rounds:
             report.pointer(result).and_then(serde_json::Value::as_f64).context("fio has no result")
         })?;
     }
+    bench.measure_limit(results, secondary, rounds)?;
     bench.measure_backup(results)?;
     bench.measure_resync(results, secondary)?;
     bench.measure_memory(results, "used")
@@ -159,6 +161,45 @@ impl Bench {
         Ok(serde_json::from_str(&self.exec(&format!("fio {common} --directory={side} {options}"))?)?)
     }
 
+    /// Compares sequential writes with the least that two copies need: two plain writes and one TLS stream, all at once.
+    fn measure_limit(&self, results: &mut Results, secondary: usize, rounds: usize) -> Result<()> {
+        const MIB: u64 = 1_024;
+        let folder = self.lab.folder();
+        let shell = |machine: usize, script: &str| {
+            let mut command = self.lab.machine(machine).inside("sh");
+            command.args(["-ec", &format!("cd {folder:?}; {script}")]);
+            command
+        };
+        let key = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=limit -keyout key.pem -out cert.pem";
+        run_within(&mut shell(self.primary, &format!("{key}; head -c 64M /dev/zero >stream")), TIMEOUT)?.ok()?;
+        let serve = "exec openssl s_server -quiet -WWW -accept 4433 -key key.pem -cert cert.pem";
+        let _server = Server(shell(self.primary, serve).stderr(Stdio::null()).spawn()?);
+        let urls =
+            format!("https://{}:4433/stream ", self.lab.machine(self.primary).address()).repeat(MIB as usize / 64);
+        let fetch = format!("curl --noproxy '*' -ksf --retry 5 --retry-connrefused {urls} >/dev/null");
+        let write = |side: &str, jobs: u32| -> Result<f64> {
+            let options = format!("{} --size=256m --loops={} --numjobs={jobs}", FIO[2].1, MIB / 256);
+            let report = self.fio(side, &options)?;
+            let times = report["jobs"].as_array().into_iter().flatten().map(|job| job["write"]["runtime"].as_u64());
+            Ok(times.max().flatten().context("fio has no result")? as f64 / 1e3)
+        };
+        let mut limits = Vec::new();
+        let mut ratios = Vec::new();
+        for _ in 0..=rounds {
+            let least = std::thread::scope(|scope| {
+                let writes = scope.spawn(|| write(SIDES[0], 2));
+                let streamed = run_within(&mut shell(secondary, &fetch), TIMEOUT)?.ok()?.took.as_secs_f64();
+                anyhow::Ok(writes.join().expect("the thread does not panic")?.max(streamed))
+            })?;
+            limits.push(MIB as f64 / least);
+            ratios.push(least / write(SIDES[1], 1)?);
+        }
+        // The first round allocates the files.
+        results.add("two plain writes and a TLS stream at once", "MiB/s", limits.split_off(1), Target::None);
+        results.add("sequential writes, two copies over that limit", "×", ratios.split_off(1), Target::AtLeast(0.6));
+        Ok(())
+    }
+
     /// Compares the runs that begin while the mirror is busy with `plain`, the rate of the plain volume before.
     fn measure_while(
         &self,
@@ -207,7 +248,7 @@ impl Bench {
         self.lab.revive(secondary)?;
         let primary = self.lab.machine(self.primary);
         primary.mirror_until(VOLUME, TIMEOUT, |mirror| mirror.state == MIRROR_RESYNCING)?;
-        let began = std::time::Instant::now();
+        let began = Instant::now();
         let is_busy = || {
             ensure!(began.elapsed() < TIMEOUT, "the resync does not end");
             Ok(primary.mirror_until(VOLUME, TIMEOUT, |_| true)?.state != MIRROR_HEALTHY)

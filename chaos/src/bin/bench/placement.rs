@@ -1,5 +1,6 @@
 //! Measures placements per second with the null executor and the real network, disk, ledger and market.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -83,7 +84,7 @@ async fn runs(clients: &[Arc<Client>], windows: usize) -> Result<Vec<f64>> {
             mark = at;
         }
     };
-    submit_runs(clients, windows * WINDOW, sample).await?;
+    submit_runs(clients, 0..windows * WINDOW, sample).await?;
     Ok(rates)
 }
 
@@ -91,10 +92,11 @@ async fn runs(clients: &[Arc<Client>], windows: usize) -> Result<Vec<f64>> {
 /// of finished runs and the time.
 pub async fn submit_runs(
     clients: &[Arc<Client>],
-    total: usize,
+    numbers: Range<usize>,
     mut finished: impl FnMut(usize, Instant),
 ) -> Result<()> {
-    let next = Arc::new(AtomicUsize::new(0));
+    let total = numbers.len();
+    let next = Arc::new(AtomicUsize::new(numbers.start));
     let (ended, mut ends) = tokio::sync::mpsc::channel(IN_FLIGHT);
     let mut workers = tokio::task::JoinSet::new();
     for worker in 0..IN_FLIGHT {
@@ -102,7 +104,7 @@ pub async fn submit_runs(
         workers.spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
-                if number >= total {
+                if number >= numbers.end {
                     return anyhow::Ok(());
                 }
                 let run = tokio::time::timeout(RUN_LIMIT, run(&client, number));

@@ -112,17 +112,17 @@ pub fn measure(results: &mut Results, lab: impl FnOnce() -> Result<Lab>, rounds:
 
 /// `runs` has the runs of each proxy, in the order of [`PROXIES`].
 fn report(results: &mut Results, what: &str, runs: &[Vec<Run>; 3]) {
-    let mut add = |name: &str, unit: &'static str, value: fn(&Run) -> f64, over_caddy: Target| {
+    let mut add = |name: &str, unit: &'static str, value: fn(&Run) -> f64, over_caddy: Target, over_nginx: Target| {
         for ((proxy, _), runs) in PROXIES.iter().zip(runs) {
             results.add(format!("{what}, {name}, {proxy}"), unit, runs.iter().map(value).collect(), Target::None);
         }
-        for (other, target) in [(1, over_caddy), (2, Target::None)] {
+        for (other, target) in [(1, over_caddy), (2, over_nginx)] {
             let ratios = runs[0].iter().zip(&runs[other]).map(|(ours, theirs)| value(ours) / value(theirs)).collect();
             results.add(format!("{what}, {name}, over {}", PROXIES[other].0), "×", ratios, target);
         }
     };
-    add("requests", "/s", |run| run.rate, Target::AtLeast(1.5));
-    add("p99 latency", "ms", |run| run.p99_ms, Target::AtMost(1.0));
+    add("requests", "/s", |run| run.rate, Target::AtLeast(1.5), Target::AtLeast(0.95));
+    add("p99 latency", "ms", |run| run.p99_ms, Target::AtMost(1.0), Target::None);
 }
 
 pub struct Run {

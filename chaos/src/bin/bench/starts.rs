@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use rialto_chaos::netns::{Lab, Machine};
+use rialto_chaos::netns::{Lab, Machine, run_within};
 use rialto_client::{Wait, new_change};
 use rialto_protocol::api::TaskRow;
 use rialto_protocol::model::{Range, Resources, Restart};
@@ -17,7 +17,7 @@ const MOUNTS: usize = 900;
 const RUNNING: u32 = 1_000;
 const TASKS: u32 = 100;
 const LIMIT: Duration = Duration::from_secs(120);
-/// The time in which the peers remove a job's links and files. That work must not slow down the next measurement.
+/// The time in which the peers remove a job's files. That work must not slow down the next measurement.
 const SETTLE: Duration = Duration::from_secs(2);
 
 /// Alternates between a job whose tasks run `true`, and as many containers under crun on a machine without a peer.
@@ -30,7 +30,7 @@ pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
     // The first round warms caches and is not counted.
     for round in 0..=samples {
         let took = runtime.block_on(run_job(lab.machine(round % PEERS), &format!("job-{round}")))?;
-        std::thread::sleep(SETTLE);
+        settle(&lab, 0)?;
         let baseline = crun.as_ref().ok().map(|crun| crun.run_many(TASKS)).transpose()?;
         std::thread::sleep(SETTLE);
         if round > 0 {
@@ -43,7 +43,7 @@ pub fn measure(results: &mut Results, samples: usize) -> Result<()> {
     match crun {
         Ok(_) => {
             results.add("100 containers under crun, without link or seccomp", "s", theirs, Target::None);
-            results.add("100 tasks: time relative to crun", "×", ratios, Target::AtMost(3.0));
+            results.add("100 tasks: time relative to crun", "×", ratios, Target::AtMost(1.7));
         }
         Err(reason) => println!("skipping crun: {reason:#}"),
     }
@@ -71,14 +71,16 @@ pub fn measure_mounts(results: &mut Results, lab: impl Fn() -> Result<Lab>, samp
 pub fn measure_running(results: &mut Results, mut lab: Lab, samples: usize) -> Result<()> {
     lab.found_with(PEERS)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let times = |name: &str| -> Result<Vec<f64>> {
-        let time = |round: usize| -> Result<f64> {
-            std::thread::sleep(SETTLE);
-            Ok(runtime.block_on(run_job(lab.machine(round % PEERS), &format!("{name}-{round}")))?.as_secs_f64())
+    // Each round yields the job's time, and the further time until its links are gone.
+    let times = |name: &str, running: u32| -> Result<(Vec<f64>, Vec<f64>)> {
+        let time = |round: usize| -> Result<(f64, f64)> {
+            let took = runtime.block_on(run_job(lab.machine(round % PEERS), &format!("{name}-{round}")))?;
+            Ok((took.as_secs_f64(), settle(&lab, running)?.as_secs_f64()))
         };
-        Ok((0..=samples).map(time).collect::<Result<Vec<f64>>>()?.split_off(1))
+        time(0)?;
+        (1..=samples).map(time).collect()
     };
-    let bare = times("bare")?;
+    let (bare, _) = times("bare", 0)?;
     let mut sleepers = spec(RUNNING, false);
     for service in sleepers.services.values_mut() {
         service.command = vec!["sleep".into(), "3600".into()];
@@ -88,10 +90,28 @@ pub fn measure_running(results: &mut Results, mut lab: Lab, samples: usize) -> R
     runtime.block_on(client.deploy("sleepers", sleepers, false, new_change()))?;
     runtime.block_on(client.wait("sleepers", Wait::Running, 5 * LIMIT)).context("waiting for the other tasks")?;
     results.add(format!("{RUNNING} tasks, until all run"), "s", vec![began.elapsed().as_secs_f64()], Target::None);
-    let ratios = times("crowded")?.iter().zip(&bare).map(|(crowded, bare)| crowded / bare).collect();
+    let (crowded, removals) = times("crowded", RUNNING)?;
+    results.add("beside them, from a job's end until its links are gone", "s", removals, Target::None);
+    let ratios = crowded.iter().zip(&bare).map(|(crowded, bare)| crowded / bare).collect();
     results.add("100 tasks on a bare host", "s", bare, Target::None);
-    results.add(format!("100 tasks beside {RUNNING} running ones, over a bare host"), "×", ratios, Target::AtMost(1.2));
+    results.add(format!("100 tasks beside {RUNNING} running ones, over a bare host"), "×", ratios, Target::AtMost(1.6));
     Ok(())
+}
+
+/// Waits until the peers have cleaned up after a job. Returns the time until only `running` tasks have a link.
+fn settle(lab: &Lab, running: u32) -> Result<Duration> {
+    let began = Instant::now();
+    let links = |machine: &Machine| -> Result<usize> {
+        let devices = run_within(machine.inside("cat").arg("/proc/net/dev"), LIMIT)?.ok()?.stdout;
+        Ok(devices.lines().filter(|line| line.starts_with("rt")).count())
+    };
+    while lab.machines().iter().map(links).sum::<Result<usize>>()? > running as usize {
+        ensure!(began.elapsed() < LIMIT, "the links of ended tasks remain");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    let took = began.elapsed();
+    std::thread::sleep(SETTLE);
+    Ok(took)
 }
 
 /// Returns the time from the deploy until the last task has exited.

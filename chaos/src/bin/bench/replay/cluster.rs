@@ -9,13 +9,11 @@ use rialto_sim::test_cluster::{TestCluster, service};
 use rialto_sim::usage::{Usage, UsageTotals};
 use rialto_sim::{SimRng, World};
 
-const GIB: u64 = 1 << 30;
+pub const GIB: u64 = 1 << 30;
 const MINUTE_MS: u64 = 60_000;
 /// A machine, in millicores and bytes. Each task of a service reserves a quarter of it.
 const MACHINE: (u64, u64) = (8_000, 32 * GIB);
-const TASKS_PER_MACHINE: u64 = 4;
-/// What the tasks of a spare job reserve and use. Each job draws one shape, and a run time of 5 to 30 minutes.
-const SHAPES: [(u64, u64); 4] = [(500, GIB), (1_000, 2 * GIB), (1_000, 4 * GIB), (2_000, 6 * GIB)];
+pub const TASKS_PER_MACHINE: u64 = 4;
 /// The interval at which use changes and machines are measured, in ms.
 const STEP_MS: u64 = 5_000;
 
@@ -25,6 +23,10 @@ pub type Job = [Vec<f64>; 2];
 /// The size of a replay.
 pub struct Replay {
     pub machines: u64,
+    /// What the tasks of a spare job reserve and use. Each job draws one shape, and a run time of 5 to 30 minutes.
+    pub shapes: [(u64, u64); 4],
+    /// The index of the first sample.
+    pub first: usize,
     /// The number of the trace's samples that are replayed.
     pub samples: u64,
     /// The simulated time for which one sample lasts, in ms. In the trace it is five minutes.
@@ -69,10 +71,11 @@ impl Replay {
 
         let world = &mut cluster.world;
         let (began_ms, sample_ms, started) = (world.now_ms(), self.sample_ms, world.counts.containers);
+        let first = self.first;
         world.set_usage_step(STEP_MS);
         for (number, job) in jobs.iter().cloned().enumerate() {
             world.set_usage(&format!("service{number}"), "main", move |_, now_ms| {
-                let sample = ((now_ms - began_ms) / sample_ms) as usize;
+                let sample = first + ((now_ms - began_ms) / sample_ms) as usize;
                 let part = |row: &[f64], of: u64| (row[sample % row.len()] * of as f64 / 100.0) as u64;
                 Usage::new(part(&job[0], millis), part(&job[1], bytes))
             });
@@ -80,7 +83,7 @@ impl Replay {
         let mut submitted = 0;
         while world.now_ms() < began_ms + self.samples * sample_ms {
             while submitted < world.counts.containers - started + 2 * self.machines {
-                let (millis, bytes) = SHAPES[rng.below(SHAPES.len() as u64) as usize];
+                let (millis, bytes) = self.shapes[rng.below(self.shapes.len() as u64) as usize];
                 let cpu_ms = rng.between(5 * MINUTE_MS, 30 * MINUTE_MS) * millis / 1_000;
                 let (app, tasks) = (format!("job{submitted}"), self.machines.div_ceil(2));
                 world.set_usage(&app, "main", move |_, _| Usage::new(millis, bytes));
