@@ -17,6 +17,7 @@
 //! | `output` | Copies the task's output to its log |
 //! | `freeze` | Pauses the task for a snapshot |
 //! | `lease` | Stops the task when its lease expires |
+//! | `unsent` | Waits for the last TCP data of a task that has exited |
 
 mod attach;
 mod control_server;
@@ -28,6 +29,7 @@ mod lease;
 mod output;
 mod pre_start;
 mod short_table;
+mod unsent;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -143,6 +145,7 @@ fn run(dir: &TaskDir, gate: Gate, table: Option<ShortTable>) -> io::Result<()> {
         mounts::flush(&plan);
     }
     let sync_exit = dir.write_exit_unsynced(&exit)?;
+    unsent::deliver(&plan, &exit);
     control.set(State::Ended { exit });
     // A daemon that hears of the exit stores it in the ledger, which these steps would delay.
     let is_watched = control.is_watched();
