@@ -122,6 +122,7 @@ VERIFY = [
     Part("macos", "scripts/check-macos", needs=()),
     Part("demo", "make demo", needs=()),
     Part("release", "make build", needs=()),
+    shipped("instructions", 'unshare --net python3 -B scripts/checks/instructions.py "$target"/release'),
     shipped("package-lifecycle", 'chaos/package/lifecycle "$target"/release'),
     shipped("package-machine-add", 'chaos/package/machine-add "$target"/release'),
     shipped("package-upgrade", 'chaos/package/upgrade "$target"/release'),
