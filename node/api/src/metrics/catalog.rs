@@ -153,7 +153,7 @@ catalog! {
     }
 
     "Backups of volumes",
-    "A volume's machine reports its [backup](../apps/backups.md). While that machine is down, every peer does." {
+    "A volume's machine reports its [backup](../apps/volume-backups.md). While that machine is down, every peer does." {
         VOLUME_BACKUP_AGE: GAUGE "rialto_volume_backup_age_seconds" [namespace, volume]
             "Time since the last stored backup began; absent until there is one";
         VOLUME_BACKUP_FAILED: GAUGE "rialto_volume_backup_failed" [namespace, volume]

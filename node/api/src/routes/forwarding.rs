@@ -11,7 +11,7 @@ use crate::tasks::port_forward;
 
 pub fn section() -> Section {
     let introduction = "The servers that get the tasks' output, and connections to the tasks' ports. See \
-                        [Forwarding](apps/logs.md#forwarding) and [Port forwarding](apps/network.md#port-forwarding).";
+                        [Forwarding](apps/logs.md#forwarding) and [Port forwarding](apps/ports-and-dns.md#port-forwarding).";
     let admin = Access::Namespace(Role::Admin);
     let routes = vec![
         get("/v1/log-receivers", VIEWER, forwarding::list).for_peers().about(

@@ -97,11 +97,11 @@ fn cluster_routes() -> Section {
             .returns::<Cbor>()
             .about("Download the whole ledger. `rialto foresee` reads it."),
         post("/v1/backup", CLUSTER, cluster::backup::create).returns::<Vec<u8>>().about(
-            "Take a backup. The response is the [backup file](clusters/backup.md). Its header `rialto-backup` holds \
+            "Take a backup. The response is the [backup file](clusters/cluster-backups.md). Its header `rialto-backup` holds \
              JSON with `taken_at`, `apps`, `secrets`, `logins`, `lock_keys`, `volumes` and `warnings`.",
         ),
         get("/v1/backup/schedule", CLUSTER, scheduled_backups::read)
-            .about("Get the state of the [scheduled backup](clusters/backup.md#scheduled-backups)."),
+            .about("Get the state of the [scheduled backup](clusters/cluster-backups.md#scheduled-backups)."),
         put("/v1/backup/schedule", CLUSTER, scheduled_backups::set)
             .for_peers()
             .returns::<Reply<ClusterBackupStatus>>()
@@ -438,7 +438,7 @@ fn volume_routes() -> Section {
             .about("Delete a volume and its data. The volume must be unused."),
         post("/v1/volumes/{name}/release", DEPLOYER, volumes::release).returns::<Reply<VolumeRow>>().about(
             "Release a volume whose machine is down. It also lets the tasks of an \
-             [awaited](clusters/backup.md#volumes) volume start.",
+             [awaited](clusters/cluster-backups.md#volumes) volume start.",
         ),
         get("/v1/volumes/{name}/copy", DEPLOYER, volumes::copy)
             .for_peers()
@@ -455,7 +455,7 @@ fn volume_routes() -> Section {
         post("/v1/volumes/{name}/backups", DEPLOYER, crate::volume_backups::start)
             .for_peers()
             .returns::<Ndjson<rialto_protocol::api::VolumeBackupLine>>()
-            .about("Take a [backup](apps/backups.md) now. It continues if the client disconnects."),
+            .about("Take a [backup](apps/volume-backups.md) now. It continues if the client disconnects."),
         get("/v1/volumes/{name}/backups", DEPLOYER, crate::volume_backups::list)
             .about("List the backups in a volume's repository. The volume need not exist."),
         get("/v1/volumes/{name}/dumps/{id}", DEPLOYER, crate::volume_backups::download_dump)
@@ -473,7 +473,7 @@ fn volume_routes() -> Section {
         post("/v1/volumes/{name}/snapshots", DEPLOYER, volume_snapshots::take)
             .for_peers()
             .returns::<Ndjson<TransferLine>>()
-            .about("Take a [snapshot](apps/backups.md#snapshots). It is abandoned if the client leaves."),
+            .about("Take a [snapshot](apps/volume-backups.md#snapshots). It is abandoned if the client leaves."),
         get("/v1/volumes/{name}/snapshots/{id}", DEPLOYER, volume_snapshots::copy)
             .for_peers()
             .returns::<Session>()

@@ -55,7 +55,7 @@ pub const SERVICE: Level = Level {
         supported(
             "ports",
             List(&Either(&[Text, Map(&PORT)])),
-            "published on every machine; see [Networking](../apps/network.md)",
+            "published on every machine; see [Networking](../apps/ports-and-dns.md)",
         ),
         supported(
             "expose",
@@ -72,7 +72,7 @@ pub const SERVICE: Level = Level {
         supported(
             "hostname",
             Text,
-            "resolves for other tasks; default `SERVICE-SLOT`; see [Host names](../apps/network.md#host-names)",
+            "resolves for other tasks; default `SERVICE-SLOT`; see [Host names](../apps/ports-and-dns.md#host-names)",
         ),
         supported("domainname", Text, "completes the host name"),
         supported("container_name", Text, "a further DNS name of the service; commands use `APP.SERVICE.SLOT`"),

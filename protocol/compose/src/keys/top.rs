@@ -12,7 +12,7 @@ pub const TOP: Level = Level {
         supported(
             "networks",
             Named(&OrNothing(&Map(&NETWORK))),
-            "see [Networks of an app](../apps/network.md#networks-of-an-app)",
+            "see [Networks of an app](../apps/ports-and-dns.md#networks-of-an-app)",
         ),
         supported(
             "include",
