@@ -140,7 +140,7 @@ impl From<Error> for Failure {
                     "no permission to open the peer's socket; run as root or join the socket's group"
                 } else if tried.iter().any(|tried| tried.endpoint.starts_with("https://")) {
                     "check that the peers run with --api-tls; if their addresses or root have changed, get a new \
-                     connect string, or pass the root with --ca-cert"
+                     connect string, or pass the root with --api-ca"
                 } else {
                     "start a local peer with `rialtod`, or select another with --api URL (RIALTO_API) or \
                          --socket PATH"

@@ -63,7 +63,7 @@ async fn of_context(name: &str, token: Option<String>) -> Result<Client, Failure
     context.token = token.unwrap_or(context.token);
     let client = context.connect().await.map_err(|error| {
         Failure::new(Exit::Failed, format!("context {name}: {error}"))
-            .hint("add it again with `rialto context add --force`")
+            .hint("add it again with `rialto context create --replace`")
     })?;
     context.token.clone_from(&stored.token);
     if context != stored {
@@ -98,7 +98,7 @@ fn named(api: &str, endpoint: &EndpointArgs, token: Option<String>) -> Result<Cl
         Some(path) => Trust::from_pem(&read_certificates(&path)?),
         None => Trust::of_system(),
     };
-    let trust = trust.map_err(|error| Failure::usage(error.to_string()).hint("pass the root with --ca-cert FILE"))?;
+    let trust = trust.map_err(|error| Failure::usage(error.to_string()).hint("pass the root with --api-ca FILE"))?;
     Ok(Client::over_tls(endpoints, trust, token))
 }
 

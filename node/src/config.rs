@@ -179,11 +179,11 @@ which overrides the configuration file, which overrides the default.
 
 Examples:
   rialtod                                    Create a cluster, or resume the one in the data directory
-  rialtod --join rialto1.…                   Join a cluster with a token from `rialto invite`
+  rialtod --join rialto1.…                   Join a cluster with a token from `rialto invite create`
   rialtod --join rialto1.… --bootstrap rialto.example.com
                                              Join through any member that has an address of this name
   rialtod join <token-file                   Join, print the machine's ID and exit without running a peer
-  rialtod --restore cluster.backup           Create a cluster from a file that `rialto backup` wrote
+  rialtod --restore cluster.backup           Create a cluster from a file that `rialto backups export` wrote
   rialtod --restore s3:https://HOST/BUCKET   Create a cluster from the newest scheduled backup there
   rialtod export-copy DIR data.tar           Write the files of a block volume's copy to an archive, without a cluster
   rialtod --data /srv/a --name a --listen 10.0.0.1:7400 --advertise 192.0.2.1

@@ -192,7 +192,7 @@ fn run(settings: Settings) -> anyhow::Result<()> {
 /// Joins the cluster of the token on standard input, and prints the machine's id.
 fn join(config: Config) -> anyhow::Result<()> {
     if io::stdin().is_terminal() {
-        eprint!("Token from `rialto invite`: ");
+        eprint!("Token from `rialto invite create`: ");
     }
     let mut token = String::new();
     let mut input = io::stdin().lock().take(2 * TOKEN_CHARS_MAX as u64);

@@ -39,7 +39,7 @@ describe("single sign-on", () => {
   /** @type {Awaited<ReturnType<typeof startProvider>>} */
   let provider;
   const clusterRoot = `${lab.directory}/cluster-root.pem`;
-  const cluster = `--api ${lab.machines.m2.tls} --ca-cert ${clusterRoot}`;
+  const cluster = `--api ${lab.machines.m2.tls} --api-ca ${clusterRoot}`;
   const rulesAtEachPeer = (/** @type {number} */ count) =>
     until(async () => {
       const at = /** @type {const} */ (["m2", "m3"]);

@@ -33,7 +33,7 @@
 //! | Inputs | [`workload`], `tenants`, `ranges`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
 //! | Output | [`trace`], `trace_format` |
-//! | Other uses | [`foresee`] for `rialto foresee`, [`size`] for scale benchmarks, [`test_cluster`] for tests |
+//! | Other uses | [`foresee`] for `rialto simulate`, [`size`] for scale benchmarks, [`test_cluster`] for tests |
 
 mod autoscaling;
 mod clones;

@@ -13,7 +13,7 @@ pub struct Trace {
     hash: u64,
     /// Whether lines are printed.
     pub print: bool,
-    /// Whether the hash covers the content of every effect. `rialto foresee` reads no hash and leaves this off.
+    /// Whether the hash covers the content of every effect. `rialto simulate` reads no hash and leaves this off.
     pub(crate) covers_effects: bool,
 }
 

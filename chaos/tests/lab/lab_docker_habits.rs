@@ -53,7 +53,7 @@ fn docker_habits_work() {
     let mut copy = machine.cli_command(&[&flags[..], &["tail -1 /in; cat /task/input"]].concat());
     let copied = run_within(copy.current_dir(lab.folder()), 2 * TIMEOUT).unwrap().ok().unwrap();
     assert_eq!(copied.stdout, "B=file\nlocal\n");
-    assert!(copied.stderr.contains("rialto volume backup copy/"), "{copied:?}");
+    assert!(copied.stderr.contains("rialto volume export copy/"), "{copied:?}");
 
     // All input reaches a task on another machine, and so does its end.
     let count = machine.cli_command(&words("run -i --constraint node.hostname==m2 host wc -c"));

@@ -1,4 +1,4 @@
-//! `rialto foresee` predicts the behaviour of real peers, and every peer explains pending tasks.
+//! `rialto simulate` predicts the behaviour of real peers, and every peer explains pending tasks.
 
 use std::collections::BTreeSet;
 

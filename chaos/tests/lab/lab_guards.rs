@@ -52,7 +52,7 @@ fn a_removed_machine_returns_only_with_a_reusable_invitation_until_that_is_revok
         };
     until("the new member", TIMEOUT, is_listed).unwrap();
     let removed = lab.machine(1).done(&["machine", "rm", "--force", &name]).unwrap();
-    assert!(removed.stderr.contains(&format!("`rialto invite revoke {id}`")), "{removed:?}");
+    assert!(removed.stderr.contains(&format!("`rialto invite rm {id}`")), "{removed:?}");
 
     assert_eq!(lab.machine(1).cli(&["invite", "revoke", "0123456789ab"]).unwrap().code, 3);
     let revoked = lab.machine(1).done(&["invite", "revoke", &id[..8], &reusable]).unwrap();

@@ -1,4 +1,4 @@
-//! `rialto app backup`, `backups`, `restore` and `drill`.
+//! `rialto backups create --app`, `backups`, `restore` and `drill`.
 
 use rialto_client::{Client, Error, Lines};
 use rialto_protocol::api::{DrillStatus, listed};
@@ -16,7 +16,7 @@ use crate::output::{Output, one_line, pass, printable, report};
 use crate::{human, prompt, table};
 
 pub async fn back_up(client: &Client, out: Output, app: &str) -> Result<(), Failure> {
-    let hint = format!("`rialto app backups {app}` shows whether the backup was stored");
+    let hint = format!("`rialto backups ls --app {app}` shows whether the backup was stored");
     let RecoveryLine::Saved { id, repository } = follow(client.back_up_app(app).await, true).await? else {
         return Err(interrupted(hint));
     };
@@ -30,7 +30,7 @@ pub async fn list(client: &Client, out: Output, app: &str, place: args::BackupPl
     let repository = one_line(&answer.data.repository);
     let backups = &answer.data.backups;
     if backups.is_empty() {
-        report(format!("no backups in {repository} yet; take one with `rialto app backup {app}`"));
+        report(format!("no backups in {repository} yet; take one with `rialto backups create --app {app}`"));
         return out.data(backups, String::new);
     }
     report(format!("repository {repository}"));

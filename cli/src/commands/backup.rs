@@ -1,4 +1,4 @@
-//! `rialto backup`: writes an encrypted backup of the cluster to a file.
+//! `rialto backups export`: writes an encrypted backup of the cluster to a file.
 
 use std::env::{self, VarError};
 use std::fs::{self, File};
@@ -41,7 +41,7 @@ pub async fn backup(client: &Client, out: Output, backup: Backup) -> Result<(), 
     summary.warnings.iter().for_each(|warning| report(format!("warning: {}", one_line(warning))));
     if summary.volumes > 0 {
         let volumes = human::count(summary.volumes, "volume");
-        report(format!("note: the data of {volumes} is not included; save it with `rialto volume backup`"));
+        report(format!("note: the data of {volumes} is not included; save it with `rialto volume export`"));
     }
     if to_stdout { Ok(()) } else { out.data(summary, String::new) }
 }

@@ -1,4 +1,4 @@
-//! `rialto forecast`: shows the standing forecast, and switches it on or off.
+//! `rialto forecast status`: shows the standing forecast, and switches it on or off.
 
 use rialto_client::Client;
 use rialto_operations::forecast::{Mode, StandingForecast};
@@ -27,7 +27,7 @@ pub(super) fn lines(forecast: &StandingForecast, most: usize) -> Vec<(&'static s
     let mut lines = vec![("forecast", forecast.summary.clone())];
     lines.extend(forecast.risks.iter().take(most).map(|risk| ("risk", risk.text.clone())));
     if let more @ 1.. = forecast.risks.len().saturating_sub(most) {
-        lines.push(("risk", format!("{more} more; see `rialto forecast`")));
+        lines.push(("risk", format!("{more} more; see `rialto forecast status`")));
     }
     lines.extend(forecast.assumptions.iter().map(|assumption| ("assumes", assumption.clone())));
     lines

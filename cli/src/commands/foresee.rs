@@ -1,4 +1,4 @@
-//! `rialto foresee`: simulates a change on a copy of the ledger and prints the outcome.
+//! `rialto simulate`: simulates a change on a copy of the ledger and prints the outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! `rialto invite`: creates, lists and revokes invitations.
+//! `rialto invite create`: creates, lists and revokes invitations.
 
 use rialto_client::Client;
 use rialto_protocol::api::{InvitationRow, RevokedInvitation, listed};
@@ -16,7 +16,7 @@ pub async fn invite(client: &Client, out: Output, invite: Invite) -> Result<(), 
             let all = client.invitations().await?.data;
             all.remarks.iter().for_each(report);
             if all.invitations.is_empty() {
-                report("no open invitations; create one with `rialto invite`");
+                report("no open invitations; create one with `rialto invite create`");
             }
             out.data(&all.invitations, || rows(&all.invitations))
         }
@@ -42,7 +42,7 @@ async fn create(client: &Client, out: Output, invite: &Invite) -> Result<(), Fai
         issued.expires_at
     ));
     if let Some(id) = &issued.id {
-        report(format!("to revoke it, run `rialto invite revoke {}`", short(id)));
+        report(format!("to revoke it, run `rialto invite rm {}`", short(id)));
     }
     if issued.reusable && issued.contacts == 1 {
         report(

@@ -1,4 +1,4 @@
-//! `rialto lock`: acquires a lock and runs a command under it.
+//! `rialto locks run`: acquires a lock and runs a command under it.
 
 use std::time::Duration;
 

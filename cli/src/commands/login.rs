@@ -1,4 +1,4 @@
-//! `rialto login` and `rialto logout`: manage the cluster's registry credentials.
+//! `rialto registry login` and `rialto registry logout`: manage the cluster's registry credentials.
 
 use std::io::{self, IsTerminal, Read};
 
@@ -18,7 +18,7 @@ pub async fn login(client: &Client, out: Output, login: Login) -> Result<(), Fai
     let (Some(registry), Some(user)) = (login.registry, login.user) else {
         let logins = client.logins().await?.data.logins;
         if logins.is_empty() {
-            report("no registry credentials yet; add them with `rialto login REGISTRY -u NAME`");
+            report("no registry credentials yet; add them with `rialto registry login REGISTRY -u NAME`");
         }
         return out.data(&logins, || rows(&logins));
     };

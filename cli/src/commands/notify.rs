@@ -26,7 +26,7 @@ pub async fn notify(client: &Client, out: Output, command: Notify) -> Result<(),
         Notify::Ls => {
             let rows = client.notify_targets().await.map_err(refusal)?.data.targets;
             if rows.is_empty() {
-                report("no notification targets; add one with `rialto notify add`");
+                report("no notification targets; add one with `rialto notify create`");
             }
             out.data(&rows, || list(&rows))
         }
@@ -66,7 +66,7 @@ async fn select(client: &Client, name: Option<&str>, cluster: bool) -> Result<Ve
     if rows.is_empty() {
         let named = name.map(|name| format!(" named {name}")).unwrap_or_default();
         let failure = Failure::new(Exit::NotFound, format!("there is no notification target{named}"));
-        return Err(failure.hint("`rialto notify ls` lists the targets, and `rialto notify add` adds one"));
+        return Err(failure.hint("`rialto notify ls` lists the targets, and `rialto notify create` adds one"));
     }
     Ok(rows)
 }

@@ -27,7 +27,7 @@ pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), 
         Secret::Ls => {
             let secrets = client.secrets().await?.data.secrets;
             if secrets.is_empty() {
-                report("no secrets yet; add one with `rialto secret set NAME`");
+                report("no secrets yet; add one with `rialto secret create NAME`");
             }
             out.data(&secrets, || rows(&secrets))
         }

@@ -124,7 +124,7 @@ fn choose_provider(offered: &[String], wanted: Option<&str>) -> Result<String, F
     let choose = format!("choose one with --provider: {}", offered.join(", "));
     match (wanted, offered) {
         (_, []) => Err(Failure::new(Exit::Refused, "the cluster has no identity provider for people")
-            .hint("a cluster administrator can add one with `rialto sso add`")),
+            .hint("a cluster administrator can add one with `rialto sso create`")),
         (None, [only]) => Ok(only.clone()),
         (None, _) => Err(Failure::usage("the cluster has several identity providers").hint(choose)),
         (Some(name), _) if offered.iter().any(|one| one == name) => Ok(name.into()),

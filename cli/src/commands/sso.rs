@@ -24,7 +24,7 @@ pub async fn sso(client: &Client, out: Output, command: Sso) -> Result<(), Failu
         Sso::Ls => {
             let providers = client.sso_providers().await.map_err(failure)?.data.providers;
             if providers.is_empty() {
-                report("no identity providers; add one with `rialto sso add`");
+                report("no identity providers; add one with `rialto sso create`");
             }
             out.data(&providers, || provider_table(&providers))
         }
@@ -41,7 +41,7 @@ pub async fn sso(client: &Client, out: Output, command: Sso) -> Result<(), Failu
                 providers.iter().flat_map(|row| row.rules.iter().map(|rule| RuleRow { provider: &row.name, rule }));
             let rules: Vec<RuleRow<'_>> = rules.collect();
             if rules.is_empty() {
-                report("no rules; add one with `rialto sso rule add`");
+                report("no rules; add one with `rialto sso rule create`");
             }
             rules.iter().for_each(|row| warn(row.rule));
             out.data(&rules, || rule_table(&rules))
@@ -69,7 +69,7 @@ async fn add(client: &Client, out: Output, options: AddProvider) -> Result<(), F
     let row = client.add_sso_provider(&body).await.map_err(failure)?.data;
     let name = &row.name;
     report(match row.rules.is_empty() {
-        true => format!("saved provider {name}; give its users access with `rialto sso rule add {name}`"),
+        true => format!("saved provider {name}; give its users access with `rialto sso rule create {name}`"),
         false => format!("saved provider {name}"),
     });
     out.data(&row, String::new)

@@ -1,4 +1,4 @@
-//! `rialto volume backup --now`, `backups` and `dump`: the backups of a volume in its restic repository.
+//! `rialto backups create --volume`, `backups` and `dump`: the backups of a volume in its restic repository.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -74,7 +74,7 @@ pub async fn list(client: &Client, out: Output, name: &str) -> Result<(), Failur
         report(format!("warning: {}", one_line(warning)));
     }
     if backups.is_empty() {
-        report(format!("no backups in {repository} yet; take one with `rialto volume backup {name} --now`"));
+        report(format!("no backups in {repository} yet; take one with `rialto backups create --volume {name}`"));
         return out.data(backups, String::new);
     }
     report(format!("repository {repository}"));

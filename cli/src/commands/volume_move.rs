@@ -155,7 +155,7 @@ async fn follow(client: &Client, row: VolumeMoveRow) -> Result<VolumeMoveRow, Fa
             Ok(row)
         }
         MoveState::Stalled => Err(Failure::new(Exit::Failed, format!("the move of {route} has stalled: {reason}"))
-            .hint("it ends when that machine returns; `rialto volume moves` shows the result")),
+            .hint("it ends when that machine returns; `rialto volume ls --moves` shows the result")),
         _ => Err(Failure::new(Exit::Failed, format!("cannot move {route}: {reason}"))
             .hint(format!("the data is intact on {}", row.from))),
     }

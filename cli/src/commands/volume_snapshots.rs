@@ -1,4 +1,4 @@
-//! `rialto volume snapshot`, `snapshots` and `restore --from`.
+//! `rialto snapshot create`, `snapshots` and `restore --from`.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ const LOOKUP_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn take(client: &Client, out: Output, name: &str) -> Result<(), Failure> {
     let Some(TransferLine::Snapshot(row)) = follow(client.take_snapshot(name).await?, name).await? else {
-        return Err(interrupted("`rialto volume snapshots` shows whether it was taken"));
+        return Err(interrupted("`rialto snapshot ls` shows whether it was taken"));
     };
     wait_until(client, name, &row.id, true).await;
     report(format!("took a snapshot of volume {} on {}", row.volume, row.machine));
@@ -40,7 +40,7 @@ pub async fn list(client: &Client, out: Output, name: &str) -> Result<(), Failur
     let listed = client.snapshots(name).await?;
     let rows = listed.data.snapshots;
     if rows.is_empty() {
-        report(format!("volume {name} has no snapshots; take one with `rialto volume snapshot {name}`"));
+        report(format!("volume {name} has no snapshots; take one with `rialto snapshot create {name}`"));
         return out.data(&rows, String::new);
     }
     let cells = |row: &SnapshotRow| {

@@ -94,7 +94,7 @@ pub fn error(code: ErrorCode, message: impl ToString) -> ErrorBody {
 /// Computes a forecast in a child process. Dropping the future kills the child.
 pub(crate) async fn in_child(changes: &Changes, snapshot: Vec<u8>) -> Result<Forecast, ErrorBody> {
     let elsewhere = |body: ErrorBody| ErrorBody {
-        hint: Some("run `rialto foresee`, which simulates on your own computer and has no such limit".into()),
+        hint: Some("run `rialto simulate`, which simulates on your own computer and has no such limit".into()),
         ..body
     };
     let Ok(output) = tokio::time::timeout(TIME_MAX, run_child(changes, snapshot)).await else {

@@ -66,7 +66,7 @@ pub async fn rights(
     let quota = super::namespaces::existing(&api, &name).await?.quota;
     if !quota.hard {
         let problem = Problem::invalid(format!("namespace {name} has no hard limit, so machines hold no rights"));
-        return Err(problem.hint(format!("set one with `rialto namespace set {name} --limit cpus=N --hard`")));
+        return Err(problem.hint(format!("set one with `rialto namespace update {name} --limit cpus=N --hard`")));
     }
     let listed = send(&api, RightsRequest::new(&name, Operation::List), "listing rights").await?;
     api.answer(move |view| Ok(view.describe_rights(&name, &quota.limit, listed))).await

@@ -124,7 +124,7 @@ async fn check_provider(api: &Shared, provider: &Provider) -> Result<(), Problem
         let name = secret.of(&app);
         let asked = name.clone();
         if !api.read(move |view| view.has_secret(&asked)).await? {
-            let hint = format!("set it with `{} secret set {name} FILE`", cli_for(api.namespace()));
+            let hint = format!("set it with `{} secret create {name} FILE`", cli_for(api.namespace()));
             return Err(Problem::not_found(format!("secret {name}")).at("provider.service").hint(hint));
         }
     }

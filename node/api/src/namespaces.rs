@@ -26,7 +26,7 @@ pub async fn create(
     let _editing = api.namespace_edits.lock().await;
     if find(&api, name).await?.is_some() {
         let problem = Problem::new(ErrorCode::Conflict, format!("namespace {name} already exists")).at("name");
-        return Err(problem.hint(format!("change it with `rialto namespace set {name}`")));
+        return Err(problem.hint(format!("change it with `rialto namespace update {name}`")));
     }
     store(&api, Namespace::new(name), &body).await
 }

@@ -103,7 +103,7 @@ pub async fn cancel(
 }
 
 async fn find_move(api: &Shared, text: &str) -> Result<(MoveId, VolumeMoveRow, Option<PeerId>), Problem> {
-    let missing = || Problem::not_found(format!("move {text}")).hint("list the moves with `rialto volume moves`");
+    let missing = || Problem::not_found(format!("move {text}")).hint("list the moves with `rialto volume ls --moves`");
     let id = MoveId::from_hex(text).ok_or_else(missing)?;
     let (row, source) = api.read(move |view| view.volume_move(&id)).await?.ok_or_else(missing)?;
     Ok((id, row, source))

@@ -127,7 +127,7 @@ pub fn task_range(token: &str) -> Range {
 /// The reason why a token is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    #[error("not a join token: tokens start with `{PREFIX}`; create one with `rialto invite` on a member")]
+    #[error("not a join token: tokens start with `{PREFIX}`; create one with `rialto invite create` on a member")]
     NotAToken,
     #[error(
         "the token starts with `{0}.`, but this version supports only `{PREFIX}`; use the same version on both \

@@ -121,7 +121,7 @@ pub(crate) fn lock(dir: &Path) -> io::Result<File> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(io::Error::other(
-            "the copy is running; use `rialto volume backup`, or run `rialtod --stop-tasks` first",
+            "the copy is running; use `rialto volume export`, or run `rialtod --stop-tasks` first",
         )),
         Err(TryLockError::Error(error)) => Err(error),
     }

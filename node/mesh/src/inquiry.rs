@@ -23,7 +23,7 @@ pub(crate) type InvitationLookup =
     Arc<dyn Fn(InvitationId) -> BoxFuture<'static, Option<InvitationRoute>> + Send + Sync>;
 
 const NOT_OPEN: &str = "this peer knows no such open invitation: it has expired, was revoked or used up, or the peer \
-                        was removed; create a new one with `rialto invite`";
+                        was removed; create a new one with `rialto invite create`";
 
 /// Asks a peer where an invitation can be presented. It is sent on a `hello` stream.
 #[derive(Debug, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ fn the_name_selects_the_daemon_or_the_cli() {
     ] {
         assert_eq!(output(name, &["--version"]).split(' ').next(), Some(program), "{name}");
     }
-    assert!(output("rialto", &["foresee", "--help"]).contains("Usage: rialto foresee"));
+    assert!(output("rialto", &["simulate", "--help"]).contains("Usage: rialto simulate"));
 }
 
 #[test]

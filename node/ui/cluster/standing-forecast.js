@@ -33,7 +33,7 @@ export function forecastCard(signal) {
   ) => {
     const tone = survives === false ? "bad" : risks.length || state === "failed" ? "warn" : survives ? "ok" : "info";
     const items = risks.slice(0, RISKS_MAX).map(({ text }) => h("li", null, prose(sentence(text))));
-    const rest = risks.length > RISKS_MAX && h("li", null, prose("`rialto forecast` lists the others."));
+    const rest = risks.length > RISKS_MAX && h("li", null, prose("`rialto forecast status` lists the others."));
     const [label, next] = mode === "off" ? ["Switch on", "auto"] : ["Switch off", "off"];
     const actions = can("cluster") && action(label, () => api.put("/v1/forecast", { mode: next }), { small: true });
     const checked = checkedAt && ["Checked ", time(checkedAt), "."];

@@ -42,7 +42,7 @@ export function locks({ root, signal }) {
   const list = table({
     key: (/** @type {Api.LockQueue} */ row) => row.name,
     search: (row) => `${row.name} ${row.holder?.value}`,
-    empty: empty("No lock is held", "Locks from `rialto lock`, `rialto elect` and strict singletons appear here."),
+    empty: empty("No lock is held", "Locks from `rialto locks run`, `rialto elect` and strict singletons appear here."),
     columns: [
       { title: "Lock", sort: (row) => row.name, cell: (row) => h("b", null, row.name) },
       { title: "Holder", cell: ({ holder }) => holder && [who(holder), detail(`fencing token ${holder.token}`)] },

@@ -47,7 +47,7 @@ export function secrets({ root, signal }) {
   const list = table({
     key: (/** @type {Api.SecretRow} */ row) => row.name,
     search: (row) => [row.name, ...row.services].join(" "),
-    empty: empty("No secrets", "A deploy sets the `secrets` of its Compose file. `rialto secret set` adds others."),
+    empty: empty("No secrets", "A deploy sets the `secrets` of its Compose file. `rialto secret create` adds others."),
     columns: [
       { title: "Secret", sort: (row) => row.name, cell: (row) => h("b", null, row.name) },
       { title: "Used by", cell: (row) => serviceLinks(row.services) },

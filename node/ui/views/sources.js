@@ -129,7 +129,7 @@ export function sources({ root, signal }) {
   const list = table({
     key: (/** @type {Api.SourceRow} */ row) => row.spec.name ?? "",
     search: (row) => [row.spec.name, row.spec.repo, row.state].join(" "),
-    empty: empty("No sources", "A source keeps an app equal to a branch. `rialto source add` creates one."),
+    empty: empty("No sources", "A source keeps an app equal to a branch. `rialto source create` creates one."),
     columns: [
       { title: "App", cell: ({ spec }) => link(path`/apps/${spec.name ?? ""}`, h("b", null, spec.name)) },
       { title: "State", sort: (row) => row.state, cell: (row) => badge(row.state, TONES[row.state]) },

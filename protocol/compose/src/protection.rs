@@ -141,7 +141,7 @@ pub(super) fn secret(known: &BTreeMap<String, Content>, name: &str) -> Result<Na
     match known.get(name) {
         Some(Content::Sealed(named)) => Ok(named.clone()),
         _ => Err(format!(
-            "'{}' is not defined in the top-level secrets; declare one from `rialto secret set` with external: true",
+            "'{}' is not defined in the top-level secrets; declare one from `rialto secret create` with external: true",
             shown(name)
         )),
     }

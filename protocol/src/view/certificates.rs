@@ -270,7 +270,7 @@ impl<'a> View<'a> {
             Some(Ok(held)) => self.expiry(held),
         };
         Some(Problem::Warning(format!(
-            "secret {name} {fault}; store a certificate and its key with `rialto secret set`"
+            "secret {name} {fault}; store a certificate and its key with `rialto secret create --replace`"
         )))
     }
 
@@ -284,7 +284,7 @@ impl<'a> View<'a> {
     fn disabled_problem(&self, name: &str, host: &Host<'_>, held: Option<&CertificateFacts>) -> Option<Problem> {
         let text = local_domain(name).map(local_advice).unwrap_or_else(|| {
             format!(
-                "ACME is off, so {}; run `rialto route acme --directory letsencrypt --contact MAIL --agree-terms`\
+                "ACME is off, so {}; run `rialto route acme enable --directory letsencrypt --contact MAIL --agree-terms`\
                  {FOR_ADMINS}, or give the route a `certificate`",
                 if held.is_some() { "it will not be renewed" } else { "clients get a self-signed one" }
             )

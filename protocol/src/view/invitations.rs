@@ -127,14 +127,14 @@ impl View<'_> {
             let id = id.hex();
             format!(
                 "{name} joined with a reusable invitation, which survives the removal, so it can join again; prevent \
-                 that with `rialto invite revoke {id}`"
+                 that with `rialto invite rm {id}`"
             )
         };
         let mut warnings: Vec<String> = own.iter().map(joined_with).collect();
         if !others.is_empty() {
             warnings.push(format!(
                 "reusable invitations survive the removal: {}; if {name} has one of their tokens, revoke it with \
-                 `rialto invite revoke ID`",
+                 `rialto invite rm ID`",
                 listed(others.iter().map(InvitationId::hex))
             ));
         }

@@ -217,7 +217,7 @@ impl<'a> View<'a> {
     fn pool_problems(&self, pool: &Pool) -> Vec<String> {
         let name = &pool.spec.name;
         match pool.spec.paused {
-            true => vec![format!("it is paused; `rialto pool update {name} --resume` lets it grow and shrink")],
+            true => vec![format!("it is paused; `rialto pool resume {name}` lets it grow and shrink")],
             false => self.pool_report(name).map(|report| report.problems.clone()).unwrap_or_default(),
         }
     }

@@ -196,7 +196,7 @@ impl<'a> View<'a> {
                 Some(NoGrowth::Unfit) => "cannot add a machine that would take the task".into(),
                 Some(NoGrowth::Paused) => "is paused".into(),
                 Some(NoGrowth::NoPermission) => format!(
-                    "does not grow for namespace {namespace}; `rialto namespace set {namespace} --allow pool={name}` \
+                    "does not grow for namespace {namespace}; `rialto namespace update {namespace} --allow pool={name}` \
                      allows it{FOR_ADMINS}"
                 ),
                 None if report.starting > 0 => {

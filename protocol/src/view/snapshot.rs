@@ -1,4 +1,4 @@
-//! A snapshot of a peer's ledger, from which `rialto foresee` starts a simulation of the cluster.
+//! A snapshot of a peer's ledger, from which `rialto simulate` starts a simulation of the cluster.
 //!
 //! A snapshot contains no private keys and no tokens. It does contain app documents, including the environment
 //! variables of services.

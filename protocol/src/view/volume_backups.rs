@@ -27,7 +27,7 @@ const NEIGHBOURS_MAX: usize = 8;
 /// A backup task that has not started after this time, in ms, has lost the peer that wanted it.
 const ABANDONED_MS: u64 = 600_000;
 const NO_TARGET: &str =
-    "it has no target; set x-rialto.backup.to, or a default with `rialto namespace set --backup-to`";
+    "it has no target; set x-rialto.backup.to, or a default with `rialto namespace update --backup-to`";
 
 /// A volume's settings, combined with the default of its namespace.
 struct Settings {
@@ -397,7 +397,7 @@ impl View<'_> {
         if !self.brain.index().namespaces.get(namespace)?.policy.allows(&ask) {
             return Some(format!(
                 "namespace {namespace} does not allow the directory {target}; a cluster administrator can allow it with \
-                 `rialto namespace set {namespace} --allow 'bind={target}/{namespace}/*'`"
+                 `rialto namespace update {namespace} --allow 'bind={target}/{namespace}/*'`"
             ));
         }
         unallowed(&[ask], &machine.allows).map(|_| {
@@ -412,7 +412,7 @@ impl View<'_> {
         let (index, namespace) = (self.brain.index(), unqualify(stored).0);
         let Some((target, secret)) = settings.destination() else { return Some(NO_TARGET.into()) };
         if index.secrets.get(&qualify(namespace, &secret)).is_none() {
-            return Some(format!("its secret is not set; run `{} secret set {secret} FILE`", cli_for(namespace)));
+            return Some(format!("its secret is not set; run `{} secret create {secret} FILE`", cli_for(namespace)));
         }
         self.directory_refusal(namespace, index.machines.get(holder)?, &target, &target.of_volume(stored))
     }

@@ -1,4 +1,4 @@
-//! `rialto foresee`: predicts the effect of a change by simulating a live cluster with the production brain.
+//! `rialto simulate`: predicts the effect of a change by simulating a live cluster with the production brain.
 //!
 //! 1. `restore` builds a simulated cluster from a snapshot of one peer's ledger. Each live machine gets a brain that
 //!    starts from that ledger, as after a restart, and its tasks keep running. No private keys are needed, because the

@@ -1,4 +1,4 @@
-//! Tests `rialto foresee` by comparing a forecast with the real outcome in the same simulated cluster.
+//! Tests `rialto simulate` by comparing a forecast with the real outcome in the same simulated cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 

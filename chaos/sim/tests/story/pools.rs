@@ -156,7 +156,7 @@ fn a_namespace_grows_a_pool_only_with_permission_and_within_its_limit() {
     story.cluster.deploy_in("team", "web", vec![("main", service(6, 4_000))]);
     story.run(30_000);
     assert_eq!(story.pools.cloud.created, 0);
-    assert!(story.explain("team", "web").contains("`rialto namespace set team --allow pool=cloud`"));
+    assert!(story.explain("team", "web").contains("`rialto namespace update team --allow pool=cloud`"));
 
     team.policy.allow.push("pool=cloud".into());
     story.cluster.world.call(0, Request::SetNamespace(team)).unwrap().unwrap();

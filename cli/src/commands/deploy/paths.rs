@@ -186,7 +186,7 @@ impl LocalPaths {
             Ok(true) => format!(
                 "{source} has changed locally, and a deploy never overwrites its volume {volume}; {VOLUME_EFFECT}. \
                  To copy it in, stop the volume's services and run `rialto volume restore {volume} {dir}`. To copy the \
-                 volume out, run `rialto volume backup {volume} | tar -x -C {dir}`"
+                 volume out, run `rialto volume export {volume} | tar -x -C {dir}`"
             ),
             Err(reason) => format!("{source} is the volume {volume}; {VOLUME_EFFECT}. Cannot compare them: {reason}"),
         });

@@ -164,7 +164,7 @@ impl RolloutTracker {
         let message =
             format!("rollout of {service} {verb} with {} of {} tasks updated: {reason}", row.updated, row.total);
         Failure::new(Exit::Failed, message).hint(format!(
-            "roll back with `rialto rollout rollback {service}`, or continue with `rialto rollout resume {service}`"
+            "roll back with `rialto rollback {service}`, or continue with `rialto rollout resume {service}`"
         ))
     }
 }

@@ -48,7 +48,7 @@ pub async fn confirm(
         }
         if let Some(earlier) = before_the_last_deploy(history).filter(|_| last == Some(ChangeKind::Scale)) {
             report(format!(
-                "note: this undoes only the last stop, start or scale; `rialto rollback {app} --to {}` undoes the last \
+                "note: this undoes only the last stop, start or scale; `rialto rollback {app} --revision {}` undoes the last \
                  deploy",
                 short(earlier)
             ));

@@ -18,7 +18,7 @@ const DIRECTORIES: [(&str, &str); 3] = [
     ("letsencrypt-staging", "https://acme-staging-v02.api.letsencrypt.org/directory"),
     ("zerossl", "https://acme.zerossl.com/v2/DV90"),
 ];
-const ENABLE: &str = "rialto route acme --directory letsencrypt --contact MAIL --agree-terms";
+const ENABLE: &str = "rialto route acme enable --directory letsencrypt --contact MAIL --agree-terms";
 
 pub async fn acme(client: &Client, out: Output, options: Acme) -> Result<(), Failure> {
     if options.disable {

@@ -32,7 +32,7 @@ use crate::http::extract::{self, NoOptions, Options, Segment};
 use crate::volumes::send_json;
 use crate::{Shared, volume_backups};
 
-const SET_TARGET: &str = "set x-rialto.backup on its volumes, or a default with `rialto namespace set --backup-to`";
+const SET_TARGET: &str = "set x-rialto.backup on its volumes, or a default with `rialto namespace update --backup-to`";
 
 /// What a backup of an app consists of.
 struct Survey {

@@ -24,7 +24,7 @@ pub use envelope::{Envelope, FILE_BYTES_MAX, Key};
 /// The reason why a backup cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    #[error("this is not a Rialto backup; use a file that `rialto backup` wrote")]
+    #[error("this is not a Rialto backup; use a file that `rialto backups export` wrote")]
     NotABackup,
     #[error("the backup has format {0}, which this version cannot read; restore it with a newer rialtod")]
     Format(u16),

@@ -60,7 +60,7 @@ pub async fn build(
     request.settings.builder.as_deref().map(crate::apps::validate::check_image_name).transpose()?;
     api.check_policy(&placement::task(&request, Vec::new(), Vec::new())).await.map_err(|problem| {
         let namespace = api.namespace();
-        let cure = format!("a cluster administrator can run `rialto namespace set {namespace} --allow build`");
+        let cure = format!("a cluster administrator can run `rialto namespace update {namespace} --allow build`");
         let denied = Problem::new(ErrorCode::Denied, format!("namespace {namespace} does not allow builds")).hint(cure);
         if problem.body().code == ErrorCode::Denied { denied } else { problem }
     })?;

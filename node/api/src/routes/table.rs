@@ -95,7 +95,7 @@ fn cluster_routes() -> Section {
         post("/v1/rebalance", CLUSTER, cluster::rebalance::begin).about("Start the planned moves."),
         get("/v1/ledger", CLUSTER, apps::explain::ledger)
             .returns::<Cbor>()
-            .about("Download the whole ledger. `rialto foresee` reads it."),
+            .about("Download the whole ledger. `rialto simulate` reads it."),
         post("/v1/backup", CLUSTER, cluster::backup::create).returns::<Vec<u8>>().about(
             "Take a backup. The response is the [backup file](clusters/cluster-backups.md). Its header `rialto-backup` holds \
              JSON with `taken_at`, `apps`, `secrets`, `logins`, `lock_keys`, `volumes` and `warnings`.",

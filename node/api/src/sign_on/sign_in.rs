@@ -181,7 +181,7 @@ async fn client_secret(api: &Shared, provider: &str) -> Result<String, Problem> 
     let stored = api.secrets.read(secret_of(provider)).await.ok().flatten();
     stored.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(|| {
         Problem::new(ErrorCode::Internal, format!("this peer cannot read the client secret of provider {provider}"))
-            .hint("use another peer, or set the secret again with `rialto sso add --force`")
+            .hint("use another peer, or set the secret again with `rialto sso create --replace`")
     })
 }
 
@@ -199,7 +199,7 @@ impl Verified {
         let rules = Rule::of_provider(view, &self.name, &self.provider.spec);
         decide(&rules, &self.claims, self.role).map_err(|message| {
             Problem::new(ErrorCode::Denied, format!("{}: {message}", user_name(&self.name, &self.claims)))
-                .hint("a cluster administrator can add a rule with `rialto sso rule add`")
+                .hint("a cluster administrator can add a rule with `rialto sso rule create`")
         })
     }
 }

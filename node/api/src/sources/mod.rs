@@ -84,7 +84,7 @@ async fn check(api: &Shared, spec: &SourceSpec) -> Result<(), Problem> {
     for (field, name) in spec.secrets() {
         let asked = name.clone();
         if !api.read(move |view| view.has_secret(&asked)).await? {
-            let hint = format!("set it with `{} secret set {name} FILE`", cli_for(api.namespace()));
+            let hint = format!("set it with `{} secret create {name} FILE`", cli_for(api.namespace()));
             return Err(Problem::not_found(format!("secret {name}")).at(field).hint(hint));
         }
     }

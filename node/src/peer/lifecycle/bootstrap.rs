@@ -131,7 +131,7 @@ pub async fn log_changed_hardware(me: PeerId, name: &str, handle: &Handle) {
 /// The instructions for a machine whose identity is retired.
 pub fn how_to_rejoin(data: &Path) -> String {
     format!(
-        "It runs no more tasks. To join as a new machine, move {} away, run `rialto invite` on a member, and start \
+        "It runs no more tasks. To join as a new machine, move {} away, run `rialto invite create` on a member, and start \
          `rialtod --join TOKEN` here with a name of its own",
         data.display()
     )

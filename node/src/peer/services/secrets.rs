@@ -47,7 +47,7 @@ pub enum SecretError {
     GoingDown,
     #[error("this machine has not received the secret's encryption key yet; try again in a moment")]
     NoKey,
-    #[error("the secret is not set; set it with `rialto secret set`")]
+    #[error("the secret is not set; set it with `rialto secret create`")]
     NotSet,
 }
 

@@ -10,7 +10,7 @@ use crate::http::error::Problem;
 
 /// The ID that stands for the newest backup of this cluster.
 pub const LATEST: &str = "latest";
-const LISTING: &str = "choose an ID from `rialto volume backups VOLUME`";
+const LISTING: &str = "choose an ID from `rialto backups ls --volume VOLUME`";
 
 pub struct Chosen {
     pub backup: Backup,

@@ -36,10 +36,10 @@ const QUEUED_MAX: usize = 8;
 pub async fn credentials(scoped: &Scoped, secret: &str, target: &Target) -> Result<Credentials, Problem> {
     let value = scoped.secrets.read(qualify(scoped.namespace(), secret)).await?.ok_or_else(|| {
         let problem = Problem::new(ErrorCode::NotFound, format!("the backup's secret {secret} is not set"));
-        problem.hint(format!("set it with `{} secret set {secret} FILE`", cli_for(scoped.namespace())))
+        problem.hint(format!("set it with `{} secret create {secret} FILE`", cli_for(scoped.namespace())))
     })?;
     let checked = Credentials::parse(&value).and_then(|parsed| parsed.check(target).map(|()| parsed));
-    let hint = || format!("correct it with `{} secret set {secret} FILE`", cli_for(scoped.namespace()));
+    let hint = || format!("correct it with `{} secret create --replace {secret} FILE`", cli_for(scoped.namespace()));
     checked.map_err(|error| Problem::from(error).hint(hint()))
 }
 

@@ -73,7 +73,7 @@ impl Namespace {
         let (namespace, option) = (&self.name, forbidden.option());
         Some(format!(
             "uses {forbidden}, which namespace {namespace} does not allow; a cluster administrator can allow it with \
-             `rialto namespace set {namespace} {option}`"
+             `rialto namespace update {namespace} {option}`"
         ))
     }
 

@@ -175,7 +175,7 @@ pub enum Forbidden {
 }
 
 impl Forbidden {
-    /// The option of `rialto namespace set` that lifts the restriction.
+    /// The option of `rialto namespace update` that lifts the restriction.
     pub(crate) fn option(&self) -> String {
         match self {
             Forbidden::Access(permission) => format!("--allow {permission}"),

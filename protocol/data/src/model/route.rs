@@ -113,11 +113,11 @@ pub struct Redirect {
 #[non_exhaustive]
 pub enum RouteRefusal {
     #[error(
-        "the cluster has no domain; a cluster administrator can set one with `rialto route config --domain DOMAIN`"
+        "the cluster has no domain; a cluster administrator can set one with `rialto route update --domain DOMAIN`"
     )]
     NoClusterDomain,
     #[error(
-        "namespace {namespace} may not use {domain}; a cluster administrator can allow it with `rialto namespace set \
+        "namespace {namespace} may not use {domain}; a cluster administrator can allow it with `rialto namespace update \
          {namespace} --domain {domain}`"
     )]
     DomainNotAllowed { namespace: String, domain: String },

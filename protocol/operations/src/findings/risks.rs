@@ -109,7 +109,7 @@ fn missing_precautions(view: &View<'_>, scope: &str) -> Vec<Finding> {
         let namespace = Some(scope).filter(|scope| *scope != CLUSTER);
         let text = if scope == CLUSTER { "no target hears of all failures" } else { "no target hears of a failure" };
         let mut finding = Finding::new(Finding::NO_NOTIFICATION, namespace, "notifications", text.into());
-        finding.cure = (scope == CLUSTER).then(|| "run `rialto notify add ops --cluster --webhook URL`".into());
+        finding.cure = (scope == CLUSTER).then(|| "run `rialto notify create ops --cluster --webhook URL`".into());
         all.push(finding);
     }
     if scope == CLUSTER && targets.iter().all(|target| target.value.heartbeat_ms.is_none()) {

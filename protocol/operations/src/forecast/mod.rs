@@ -185,7 +185,7 @@ fn why_off(view: &View<'_>) -> Option<&'static str> {
         (Mode::Off, _) => Some("switched off"),
         (_, ..=1) => Some("only one machine is up, so its loss stops everything"),
         (Mode::Auto, machines) if machines > AUTO_MACHINES_MAX => {
-            Some("off above 50 machines; `rialto forecast on` switches it on")
+            Some("off above 50 machines; `rialto forecast enable` switches it on")
         }
         _ => None,
     }

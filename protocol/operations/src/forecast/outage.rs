@@ -53,7 +53,7 @@ impl Cause {
             Self::Copies => "mirror all volumes of its tasks, with `copies` above `min_copies`",
             Self::Image => "wait for the second copy, or use a registry",
             Self::Quorum => "run three machines or more, with no majority of the voters in one rack",
-            Self::Limit => "raise the limit with `rialto namespace set`",
+            Self::Limit => "raise the limit with `rialto namespace update`",
             Self::Placement => "let one more machine meet its placement rules",
             Self::Address => "let a second machine serve the port or hold the address",
             Self::Relay => "add a second machine that the others can dial",
@@ -134,7 +134,7 @@ impl Outage {
             (Cause::Quorum, _) => "no quorum".into(),
             (Cause::Limit, _) => "its namespace's limit allows no replacement".into(),
             (Cause::Placement, _) => "no other machine meets its placement rules".into(),
-            _ => "see `rialto foresee --lose`".into(),
+            _ => "see `rialto simulate --lose`".into(),
         }
     }
 }

@@ -89,7 +89,7 @@ fn describe(claims: &Claims, name: &str) -> String {
         (_, None) if is_elsewhere => format!("only a reference to the claim {name}, in _claim_names"),
         ("email", None) => {
             let flag = shown("email_verified").unwrap_or_else(|| "missing".into());
-            format!("no verified claim email (email_verified is {flag}; see `rialto sso add --trust-email`)")
+            format!("no verified claim email (email_verified is {flag}; see `rialto sso create --trust-email`)")
         }
         ("groups", None) => "no groups (the claim groups is missing or empty)".into(),
         (_, None) if claims.contains_key(name) => format!("no text in the claim {name}"),

@@ -28,11 +28,11 @@ const COLLECT_MS: u64 = 5_000;
 const CATCH_UP_MS: u64 = 2_000;
 
 const WRONG_SECRET: &str = "the invitation's secret is wrong; check that the invitation was copied in full";
-const EXPIRED: &str = "the invitation has expired; create a new one with `rialto invite`";
+const EXPIRED: &str = "the invitation has expired; create a new one with `rialto invite create`";
 const REVOKED: &str = "the invitation was revoked, by a user or by the removal of a machine that joined with it; \
-                       create a new one with `rialto invite`";
+                       create a new one with `rialto invite create`";
 const UNKNOWN: &str = "unknown invitation: it was used up, has expired, or was issued by another peer; create a new \
-                       one with `rialto invite`";
+                       one with `rialto invite create`";
 
 /// A counted invitation that this peer issued.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -160,7 +160,7 @@ impl Cluster {
         }
         if is_full(env) {
             return denied(&format!(
-                "the limit of {INVITATIONS_MAX} open invitations is reached; revoke some with `rialto invite revoke`"
+                "the limit of {INVITATIONS_MAX} open invitations is reached; revoke some with `rialto invite rm`"
             ));
         }
         if let Some(uses) = uses {
@@ -249,7 +249,7 @@ impl Cluster {
         check(presented == *secret_hash, *expires, env.majority_now().wall)?;
         match env.state.invitation_seq(inviter, &id) {
             Some(seq) if !index.is_void(inviter, seq) => Ok(Some((*inviter, seq))),
-            Some(_) => denied("a removed machine issued the invitation; create a new one with `rialto invite`"),
+            Some(_) => denied("a removed machine issued the invitation; create a new one with `rialto invite create`"),
             None => denied(UNKNOWN),
         }
     }
@@ -259,7 +259,7 @@ impl Cluster {
 pub(super) fn require_membership(env: &Env) -> Result<(), RequestError> {
     if env.state.index().departed.contains_key(&env.cx.me()) {
         let name = env.state.machine_name(&env.cx.me());
-        return denied(&format!("{name} was removed from the cluster; run `rialto invite` on a member"));
+        return denied(&format!("{name} was removed from the cluster; run `rialto invite create` on a member"));
     }
     Ok(())
 }

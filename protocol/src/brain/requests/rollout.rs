@@ -111,7 +111,7 @@ impl Requests {
         let unknown = || {
             RequestError::Invalid(format!(
                 "{name} has no previous revision; list revisions with `rialto history` and choose one with \
-                     `rialto rollback --to`"
+                     `rialto rollback --revision`"
             ))
         };
         let from = from.ok_or_else(unknown)?;

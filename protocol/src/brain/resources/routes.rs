@@ -39,7 +39,7 @@ fn write_settings(env: &mut Env, user: &str, change: RouteSettingsChange) -> Res
     let settings = old.settings.clone().changed(change).map_err(RequestError::Invalid)?;
     if settings != old.settings {
         let record = SettingsRecord { settings, version: old.version.saturating_add(1) };
-        env.require_protocol(PROTOCOL_POOL, "rialto route config")?;
+        env.require_protocol(PROTOCOL_POOL, "rialto route update")?;
         env.write_and_apply(Kind::ROUTE_SETTINGS, "", Some(encode(&record)), Urgency::Now);
         env.cx.note_here("route", "cluster".to_string(), format!("{user} changed the settings for routes"));
     }

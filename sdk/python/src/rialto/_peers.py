@@ -181,5 +181,5 @@ def _context_fields(context: str) -> dict[str, Any]:
     elif (fields := _contexts().get("contexts", {}).get(context)) is None:
         raise ConfigError(f"there is no context {context[:63]!r}; `rialto context ls` lists them")
     if not isinstance(fields, dict) or not isinstance(fields.get("token"), str):
-        raise ConfigError("the context is corrupt; add it again with `rialto context add --force`")
+        raise ConfigError("the context is corrupt; add it again with `rialto context create --replace`")
     return fields

@@ -35,7 +35,7 @@ pub async fn store(
 /// could then come from the minority of a partition.
 async fn state(api: &Api, passphrase: String) -> Result<Vec<u8>, Problem> {
     let _running = RUNNING.acquire().await;
-    // The hints are about `rialto backup`.
+    // The hints are about `rialto backups export`.
     let without_hint = |problem: Problem| Problem::new(problem.body().code, problem.into_body().message);
     let (backup, _) = collect_state(api, false).await.map_err(without_hint)?;
     seal(backup, passphrase).await

@@ -71,7 +71,7 @@ impl IntegrityError {
 /// The remedy for a machine whose state no other machine holds.
 fn restore_remedy(data_dir: &DataDir) -> String {
     let data = data_dir.path().display();
-    format!("move {data} away and run `rialtod --restore FILE` with a file from `rialto backup`")
+    format!("move {data} away and run `rialtod --restore FILE` with a file from `rialto backups export`")
 }
 
 /// The remedy for a machine that cannot keep its identity.

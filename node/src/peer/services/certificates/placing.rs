@@ -64,7 +64,7 @@ impl Orderer {
         let account = self.account().await?;
         if account.directory().url != order.policy.directory {
             return Err(OrderEnd::Failed(
-                "the account is at another directory; run `rialto route acme --retry`".into(),
+                "the account is at another directory; run `rialto route acme retry`".into(),
             ));
         }
         let unfinished = self.read::<Unfinished>(order_secret(&order.host)).await;
@@ -158,7 +158,7 @@ impl Orderer {
     async fn account(&self) -> Result<Account, OrderEnd> {
         let stored =
             self.secrets.read(ACCOUNT_SECRET.into()).await.map_err(|error| failed("read the account", error))?;
-        let stored = stored.ok_or_else(|| failed("read the account", "run `rialto route acme --retry`"))?;
+        let stored = stored.ok_or_else(|| failed("read the account", "run `rialto route acme retry`"))?;
         Account::decode(&stored).map_err(|error| failed("read the account", error))
     }
 

@@ -48,7 +48,7 @@ kinds! {
     TASK_FAILING = "task_failing", Serious, Some(10), "see `rialto logs`";
     TASK_EXITING = "task_exiting", Warning, None, "see `rialto logs`";
     OUT_OF_MEMORY = "out_of_memory", Warning, None, "give it more memory";
-    DISK_LIMIT = "disk_limit", Serious, None, "delete data, or raise the limit with `rialto namespace set`";
+    DISK_LIMIT = "disk_limit", Serious, None, "delete data, or raise the limit with `rialto namespace update`";
     ROLLOUT_FAILED = "rollout_failed", Serious, Some(10), "see `rialto rollout status`";
     JOB_FAILED = "job_failed", Serious, Some(10), "see `rialto logs`";
     SOURCE_FAILED = "source_failed", Serious, Some(10), "see `rialto source ls`";
@@ -65,7 +65,7 @@ kinds! {
     BACKUP_FAILED = "backup_failed", Serious, Some(10), "remove the cause, and start another backup";
     BACKUP_MISSING = "backup_missing", Serious, Some(3_600), "add `x-rialto.backup` to the volume";
     BACKUP_UNPROVEN = "backup_unproven", Warning, Some(86_400), "schedule a drill with `x-rialto.drill`";
-    FORECAST = "forecast", Serious, Some(60), "see `rialto forecast`";
+    FORECAST = "forecast", Serious, Some(60), "see `rialto forecast status`";
     SINGLE_COPY = "single_copy", Serious, None, "`x-rialto: {copies: 2}` mirrors a volume";
     LOCAL_DATA = "local_data", Serious, None,
         "use a named volume with `copies`, or accept `local_data` if a task may start without this data";
@@ -77,8 +77,8 @@ kinds! {
     NO_RESERVATION = "no_reservation", Warning, None,
         "set `deploy.resources.reservations`; `rialto advise` recommends values";
     NO_HTTPS = "no_https", Warning, None, "add a route; `rialto check --patch --host NAME` writes one";
-    NO_NOTIFICATION = "no_notification", Warning, None, "add a target with `rialto notify add ops --webhook URL`";
-    NO_HEARTBEAT = "no_heartbeat", Warning, None, "run `rialto notify add pulse --cluster --heartbeat URL`";
+    NO_NOTIFICATION = "no_notification", Warning, None, "add a target with `rialto notify create ops --webhook URL`";
+    NO_HEARTBEAT = "no_heartbeat", Warning, None, "run `rialto notify create pulse --cluster --heartbeat URL`";
 }
 
 /// The kinds that `x-rialto.accept` takes. A present failure cannot be accepted.

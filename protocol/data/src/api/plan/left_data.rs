@@ -134,7 +134,7 @@ fn copy_hint(volume: &str, successor: Option<&Store<'_>>) -> String {
     match successor {
         Some(Store::Volume(new, "")) if !template::is_template(volume) && !template::is_template(new) => format!(
             ". If volume {new} is new, it starts empty. To replace its contents with that data, stop the service and \
-             run `rialto volume backup {volume} data.tar` and `rialto volume restore {new} data.tar`"
+             run `rialto volume export {volume} data.tar` and `rialto volume restore {new} data.tar`"
         ),
         _ => String::new(),
     }

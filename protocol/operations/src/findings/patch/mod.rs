@@ -187,7 +187,7 @@ impl Writer<'_> {
 
     fn add_cluster_steps(&mut self) {
         if self.cure(Finding::NO_NOTIFICATION, "notifications") {
-            self.steps.push(("Name someone to notify:".into(), Some("rialto notify add ops --webhook URL".into())));
+            self.steps.push(("Name someone to notify:".into(), Some("rialto notify create ops --webhook URL".into())));
         }
         if let Some(to) = self.options.backup_to.as_ref()
             && self.cure(Finding::BACKUP_MISSING, "cluster")
