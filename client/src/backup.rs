@@ -7,7 +7,7 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::body::Incoming;
 use rialto_protocol::api::{
-    BACKUP_SUMMARY_HEADER, BackupBody, BackupScheduleBody, BackupSummary, ClusterBackupStatus, Envelope,
+    BACKUP_SUMMARY_HEADER, BackupBody, BackupScheduleBody, BackupSummary, ClusterBackupStatus, Envelope, VolumeBackups,
 };
 use tokio::time::timeout;
 
@@ -52,6 +52,11 @@ impl Client {
     /// Ends the scheduled backups (`DELETE /v1/backup/schedule`).
     pub async fn unschedule_backups(&self) -> Result<Envelope<ClusterBackupStatus>, Error> {
         self.call_json(Call::bare(Method::DELETE, "/v1/backup/schedule")).await
+    }
+
+    /// Lists the cluster's scheduled backups at their target (`GET /v1/backup/stored`).
+    pub async fn stored_backups(&self) -> Result<Envelope<VolumeBackups>, Error> {
+        self.call_json(Call::get("/v1/backup/stored").waiting(PREPARING_MAX)).await
     }
 
     /// Requests a scheduled backup now, without waiting for it (`POST /v1/backup/run`).

@@ -56,8 +56,9 @@ pub async fn list(api: Shared, _: Options<NoOptions>) -> Answer<NotifyTargets> {
 pub async fn add(
     api: Shared,
     Options(scope): Options<NotifyScope>,
-    extract::Json(body): extract::Json<NotifyBody>,
+    extract::Json(mut body): extract::Json<NotifyBody>,
 ) -> Answer<NotifyRow> {
+    let replaces = std::mem::take(&mut body.replace);
     let (scope, name, kind) = (scope.of(&api)?, body.name.clone(), body.kind);
     name_fault(&name).map_or(Ok(()), |fault| Err(Problem::invalid(fault).at("name")))?;
     let value = serde_json::to_vec(&body).map_err(|error| Problem::invalid(error.to_string()))?;
@@ -76,12 +77,18 @@ pub async fn add(
     let of_scope = scope.clone();
     let mut target = api.read(move |view| Target::new(&view, &of_scope, id, kind, destination)).await?;
     target.heartbeat_ms = body.heartbeat_ms;
+    let earlier = if replaces { find(&api, scope.clone(), name.clone()).await.ok() } else { None };
+    let change = match earlier {
+        Some(_) => SettingChange::set(api.user(), &scope, &name, &target),
+        None => SettingChange::add(api.user(), &scope, &name, &target),
+    };
     api.secrets.put(target.secret.clone(), Some(value)).await?;
-    if let Err(error) =
-        api.handle.submit(ClientRequest::Setting(SettingChange::add(api.user(), &scope, &name, &target))).await
-    {
+    if let Err(error) = api.handle.submit(ClientRequest::Setting(change)).await {
         delete_secret(&api.context, target.secret).await;
         return Err(error.into());
+    }
+    if let Some(earlier) = earlier {
+        delete_secret(&api.context, earlier.value.secret).await;
     }
     row(&api, find(&api, scope, name).await?).await
 }

@@ -130,7 +130,7 @@ pub(crate) async fn find_snapshot(api: &Shared, id: &str, volume: Option<&str>) 
         return Err(Problem::new(ErrorCode::Conflict, message).hint("select one with --from-volume"));
     }
     found.pop().ok_or_else(|| {
-        let hint = format!("list a volume's snapshots with `{} volume snapshots NAME`", cli_for(api.namespace()));
+        let hint = format!("list a volume's snapshots with `{} snapshot ls NAME`", cli_for(api.namespace()));
         Problem::not_found(format!("snapshot {}", id.escape_default())).at("snapshot").hint(hint)
     })
 }

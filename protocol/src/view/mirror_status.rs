@@ -333,7 +333,7 @@ fn minor_problems(stored: &str, block: &BlockVolume, status: &MirrorStatus) -> V
         if record.report.needs_repair {
             problems.push((Finding::VOLUME_DAMAGED, format!(
                 "has a damaged file system that e2fsck does not repair unattended; save its files with `{cli} volume \
-                 backup {name} FILE`, remove the volume, and restore them or an earlier backup"
+                 export {name} FILE`, remove the volume, and restore them or an earlier backup"
             )));
         }
     }

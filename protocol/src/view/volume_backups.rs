@@ -310,7 +310,7 @@ impl View<'_> {
         let failed = |how: String| finding(Finding::BACKUP_FAILED, format!("the backup of volume {volume} {how}"));
         let last =
             backup.age_ms.map_or("it has no backup yet".into(), |ms| format!("its last one is {} old", time(ms)));
-        let start = format!("`{} volume backup {volume} --now` starts one", cli_for(&backup.namespace));
+        let start = format!("`{} backups create --volume {volume}` starts one", cli_for(&backup.namespace));
         Some(match backup.error.as_ref().filter(|_| backup.failed) {
             Some(error) if backup.failed_at.is_none() => failed(format!("cannot run: {error}")),
             Some(error) => failed(format!("failed, and {last}: {error}")),

@@ -182,8 +182,7 @@ fn consequences(view: View<'_>, app: &str, volumes: &[String]) -> Result<Vec<Str
         let bytes = view.backup_source(name).and_then(|source| source.last).map_or(0, |(_, bytes)| bytes);
         if kept >= REPLACED_MAX {
             let cli = cli_for(view.current_namespace());
-            let hint =
-                format!("delete one with `{cli} volume snapshot {name} --delete ID`, so that this one can be undone");
+            let hint = format!("delete one with `{cli} snapshot rm {name} ID`, so that this one can be undone");
             return Err(conflict(format!("volume {name} already keeps the data of {kept} restores")).hint(hint));
         }
         notes.push(match view.volume(name, None) {

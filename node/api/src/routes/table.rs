@@ -3,8 +3,8 @@
 use axum::Json;
 use rialto_protocol::api::{
     AppEvent, AppEvents, Changed, ClusterBackupStatus, Envelope, EventRow, Events, Explanation, FrameworkEvent,
-    ImageDetail, LockLine, LockQueue, LogLine, Overview, PullLine, SnapshotRow, TaskRow, TransferLine, VolumeMoveRow,
-    VolumeRow,
+    ImageDetail, LockLine, LockQueue, LogLine, Overview, PullLine, SnapshotRow, TaskRow, TransferLine, VolumeBackups,
+    VolumeMoveRow, VolumeRow,
 };
 use rialto_protocol::model::access::Role;
 
@@ -110,6 +110,10 @@ fn cluster_routes() -> Section {
             .about("End the scheduled backups. The cluster forgets the passphrase, and the repository stays."),
         post("/v1/backup/run", CLUSTER, scheduled_backups::request)
             .about("Request a scheduled backup now. It has ended once `requested` is false."),
+        get("/v1/backup/stored", CLUSTER, scheduled_backups::list)
+            .for_peers()
+            .returns::<Reply<VolumeBackups>>()
+            .about("List the scheduled backups of the cluster at their target. The list has the form of a volume's."),
         get("/v1/overview", ANY_USER, dashboard::overview::read)
             .returns::<(Reply<Overview>, Ndjson<Overview>)>()
             .about(

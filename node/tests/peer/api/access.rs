@@ -64,6 +64,7 @@ const EXPECTED: &str = "
     GET    /v1/backup/schedule                cluster
     PUT    /v1/backup/schedule                cluster  peer
     DELETE /v1/backup/schedule                cluster
+    GET    /v1/backup/stored                  cluster  peer
     POST   /v1/blobs/gc                       cluster  peer
     GET    /v1/blobs/{digest}                 cluster  peer
     POST   /v1/blobs/{digest}/turn            cluster  peer

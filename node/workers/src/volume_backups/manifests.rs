@@ -46,7 +46,7 @@ impl Manifests {
             read_only: !writes,
             creates_directory: writes,
         };
-        let listing = format!("`{} app backups {app}`", cli_for(scoped.namespace()));
+        let listing = format!("`{} backups ls --app {app}`", cli_for(scoped.namespace()));
         let restic = plan.start(scoped, None, permit).await.map_err(|problem| match repository.directory() {
             Some(_) if !writes => problem.hint(format!("{app} may have no backup as a whole yet")),
             _ => problem,

@@ -90,8 +90,9 @@ impl Opened {
         });
         let (source, lineage, machine, role, exists) = found.await?.ok_or_else(|| {
             let problem = Problem::new(ErrorCode::NotFound, format!("volume {name} has no backup target")).at("volume");
-            problem
-                .hint("deploy its app with x-rialto.backup, or set a default with `rialto namespace update --backup-to`")
+            problem.hint(
+                "deploy its app with x-rialto.backup, or set a default with `rialto namespace update --backup-to`",
+            )
         })?;
         admit(role)?;
         let machine = machine.map_err(|message| Problem::new(ErrorCode::Denied, message))?;

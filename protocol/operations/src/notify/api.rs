@@ -62,6 +62,9 @@ pub struct NotifyBody {
     /// Makes a webhook a heartbeat: it gets a `GET` at this interval in ms, and no incidents. From 5 s to a day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat_ms: Option<u64>,
+    /// Whether it may replace a target of the same name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replace: bool,
 }
 
 impl NotifyBody {
@@ -78,6 +81,7 @@ impl NotifyBody {
             helo: None,
             ca: None,
             heartbeat_ms: None,
+            replace: false,
         }
     }
 }

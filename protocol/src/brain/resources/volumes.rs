@@ -178,7 +178,7 @@ pub(in crate::brain) fn volume_release(
     let machine = env.state.machine_name(&holder);
     if env.peers.members().state(&holder) <= State::Suspect && !volumes::is_missing(env, &stored) {
         let cli = cli_for(namespace);
-        let hint = format!("remove it with `{cli} volume rm {name}`, or save it with `{cli} volume backup {name}`");
+        let hint = format!("remove it with `{cli} volume rm {name}`, or save it with `{cli} volume export {name}`");
         return Err(RequestError::Denied(format!(
             "cannot release volume {name}: it is on {machine}, which is up; {hint}"
         )));

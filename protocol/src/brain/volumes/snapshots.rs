@@ -51,8 +51,8 @@ pub(in crate::brain) fn snapshots_in_the_way(env: &Env, record: &VolumeMove) -> 
         let (namespace, name) = unqualify(&volume.name);
         let cli = cli_for(namespace);
         Some(format!(
-            "snapshots do not move, and volume {name} has some from requests; delete each first, as with `{cli} volume \
-             snapshot {name} --delete {id}`, after you have restored any that you need into a new volume"
+            "snapshots do not move, and volume {name} has some from requests; delete each first, as with `{cli} \
+             snapshot rm {name} {id}`, after you have restored any that you need into a new volume"
         ))
     })
 }

@@ -63,9 +63,7 @@ impl Orderer {
     async fn place(&self, order: &Order) -> Result<u64, OrderEnd> {
         let account = self.account().await?;
         if account.directory().url != order.policy.directory {
-            return Err(OrderEnd::Failed(
-                "the account is at another directory; run `rialto route acme retry`".into(),
-            ));
+            return Err(OrderEnd::Failed("the account is at another directory; run `rialto route acme retry`".into()));
         }
         let unfinished = self.read::<Unfinished>(order_secret(&order.host)).await;
         let unfinished = unfinished.map_err(|error| failed("read the earlier order", error))?.filter(|earlier| {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rialto_node_backups::restic::{Credentials, OnHost, Restic, Target};
 use rialto_node_runner::{Failure, Name, succeeded, supervise};
 use rialto_protocol::event::ClientRequest;
-use rialto_protocol::model::cluster_backup::BackupChange;
+use rialto_protocol::model::cluster_backup::{BackupChange, SECRET};
 use rialto_protocol::view::View;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -31,6 +31,13 @@ pub struct Keys {
 impl Keys {
     pub fn new(passphrase: String, credentials: String) -> Self {
         Self { passphrase, credentials }
+    }
+
+    /// Reads the keys that `rialto backups enable` has stored.
+    pub async fn stored(context: &Context) -> Result<Self, Problem> {
+        let json = context.secrets.read(SECRET.into()).await?;
+        let keys = json.and_then(|json| serde_json::from_slice(&json).ok());
+        keys.ok_or_else(|| Problem::invalid("the passphrase is missing").hint("run `rialto backups enable` again"))
     }
 
     /// The cluster's repository at a target.

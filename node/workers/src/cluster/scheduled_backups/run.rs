@@ -3,7 +3,7 @@
 use rialto_node_backups::restic::{Cause, Target};
 use rialto_node_runner::Failure;
 use rialto_protocol::api::{ErrorCode, listed};
-use rialto_protocol::model::cluster_backup::{BackupChange, SECRET, Saved};
+use rialto_protocol::model::cluster_backup::{BackupChange, Saved};
 use rialto_protocol::steward::repository::{REQUESTED, expired_of_cluster};
 use rialto_protocol::view::BackupTurn;
 
@@ -32,9 +32,7 @@ pub async fn serve(context: &Context) -> Result<(), Failure> {
 
 async fn back_up(context: &Context, turn: &BackupTurn) -> Result<Saved, Problem> {
     let policy = &turn.policy;
-    let keys = context.secrets.read(SECRET.into()).await?.and_then(|json| serde_json::from_slice::<Keys>(&json).ok());
-    let keys =
-        keys.ok_or_else(|| Problem::invalid("the passphrase is missing").hint("run `rialto backups enable` again"))?;
+    let keys = Keys::stored(context).await?;
     let target = Target::parse(&policy.to).map_err(Problem::invalid)?;
     let restic = keys.open(&target).await?;
     // A new repository in an unmounted directory would put the backups on the disk that they should protect.
