@@ -15,7 +15,12 @@ pub const VOLUME: Level = Level {
             Text,
             "a namespace-wide name; apps that use the same name share it; `{{.Task.Slot}}` gives each replica its own",
         ),
-        supported("x-rialto", Map(&VOLUME_EXTENSION), "see [Stateful systems](../apps/volumes.md#stateful-systems)"),
+        supported(
+            "x-rialto",
+            Map(&VOLUME_EXTENSION),
+            "see [Mirrors](../apps/mirrors.md#settings), [Backups](../apps/volume-backups.md) and \
+             [Stateful systems](../apps/volumes.md#stateful-systems)",
+        ),
         only("driver", &["local"], "volumes are local to a machine"),
         supported("driver_opts", Map(&DRIVER_OPTIONS), "a host path or a file system instead of a managed volume"),
         ignored("labels", Dict, "labels are not used"),

@@ -39,11 +39,11 @@ pub const PROTOCOL: u32 = 5;
 pub const PROTOCOL_MIN: u32 = 1;
 /// The first protocol version that understands purge markers.
 pub const PROTOCOL_FORGETS: u32 = 2;
-/// The first protocol version after release 0a461c7. `docs/clusters/upgrades.md` lists the features that need it.
+/// The first protocol version after release 0a461c7. `docs/reference/mixed-versions.md` lists its features.
 pub const PROTOCOL_SAFETY: u32 = 3;
-/// The first protocol version after release 5dfb702c. `docs/clusters/upgrades.md` lists the features that need it.
+/// The first protocol version after release 5dfb702c. `docs/reference/mixed-versions.md` lists its features.
 pub const PROTOCOL_POOL: u32 = 4;
-/// The first protocol version after release 293ea295. `docs/clusters/upgrades.md` lists the features that need it.
+/// The first protocol version after release 293ea295. `docs/reference/mixed-versions.md` lists its features.
 pub const PROTOCOL_TRUST: u32 = 5;
 /// The idle timeout of a stream that is not a persistent link, in ms.
 ///
