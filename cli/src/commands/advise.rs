@@ -1,5 +1,7 @@
 //! `rialto advise`: recommends reservations from measured use, and scores that recommendation on a trace.
 
+mod spreadsheet;
+
 use std::path::Path;
 
 use rialto_client::Client;
@@ -106,12 +108,13 @@ fn service_patch(row: &ServiceAdvice) -> Option<String> {
 
 /// Scores the recommendation on a trace. It needs no peer.
 pub fn score(out: Output, path: &Path) -> Result<(), Failure> {
-    let text = std::fs::read_to_string(path).map_err(|error| {
+    let file = std::fs::read(path).map_err(|error| {
         let exit = if error.kind() == std::io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Failed };
         Failure::new(exit, format!("cannot read {}: {error}", path.display()))
     })?;
-    let scores =
-        trace::score(&text).map_err(|error| Failure::new(Exit::Refused, format!("{}: {error}", path.display())))?;
+    let refused = |cause: String| Failure::new(Exit::Refused, format!("{}: {cause}", path.display()));
+    let text = spreadsheet::to_plain(&file).map_err(refused)?;
+    let scores = trace::score(&text).map_err(|error| refused(error.to_string()))?;
     out.data(&scores, || format_scores(&scores))
 }
 
