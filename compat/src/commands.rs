@@ -53,12 +53,20 @@ const SAMPLES: &[(&str, &str)] = &[
     ("", "host"),
 ];
 
+/// Released commands whose arguments the help now hides, each with the spelling whose help shows their defaults.
+const SUCCESSORS: [(&str, &str); 1] = [("rialto invite", "rialto invite create")];
+
+/// Released optional arguments that the help now hides, each with one of its values.
+const HIDDEN_ARGUMENTS: [(&str, &str, &str); 1] = [("rialto forecast", "argument #1 optional", "auto")];
+
 /// Walks the help of both programs and returns the facts of every command.
 pub fn discover(binaries: &Binaries) -> Result<Facts> {
     let mut facts = Facts::default();
     let mut pending = vec!["rialto".to_owned(), "rialtod".to_owned(), "rialtod join".to_owned()];
     while let Some(command) = pending.pop() {
-        for entry in parse_help(&probe(binaries, &format!("{command} -h"))?.ok()?.stdout) {
+        // The short help of `rialto` has only the everyday commands.
+        let flag = if command == "rialto" { "--help" } else { "-h" };
+        for entry in parse_help(&probe(binaries, &format!("{command} {flag}"))?.ok()?.stdout) {
             facts.add(&command, entry.facts());
             match &entry.kind {
                 Kind::Command(name) => {
@@ -107,11 +115,15 @@ pub fn confirm(binaries: &Binaries, recorded: &Facts) -> Result<Facts> {
     let mut confirmed = Facts::default();
     for (command, facts) in &recorded.sections {
         let short_help = probe(binaries, &format!("{command} -h"))?.stdout;
-        let long_help = probe(binaries, &format!("{command} --help"))?.stdout;
+        let successor = SUCCESSORS.iter().find(|(released, _)| released == command);
+        let shown_by = successor.map_or(command.as_str(), |(_, successor)| successor);
+        let long_help = probe(binaries, &format!("{shown_by} --help"))?.stdout;
         let entries = [&short_help, &long_help].into_iter().flat_map(|help| parse_help(help));
         let shown: BTreeSet<String> = entries.flat_map(|entry| entry.facts()).collect();
         for fact in facts {
-            let holds = match fact.split_once(' ') {
+            let hidden = HIDDEN_ARGUMENTS.iter().find(|(released, hidden, _)| released == command && hidden == fact);
+            let probed = hidden.map_or(fact.clone(), |(.., value)| format!("accepts {value}"));
+            let holds = match probed.split_once(' ') {
                 Some(("accepts", arguments)) => probe(binaries, &format!("{command} {arguments} --help"))?.code == 0,
                 Some(("alias", alias)) => {
                     let (parent, _) = command.rsplit_once(' ').context("a program has no alias")?;
