@@ -2,7 +2,10 @@
 //!
 //! Doc comments on these types are the help text and the source of `docs/reference/cli-reference.md`.
 //! This file defines the global options and the most common commands. `help` groups the commands under headings, and
-//! `reference` generates the reference page. The other submodules each define a family of commands.
+//! `reference` generates the reference page. `regular` completes the tree by the rules that all commands share, and `traps`
+//! has the hints for released spellings that mislead. The other submodules each define a family of commands.
+//!
+//! A released spelling never goes away. It becomes a hidden alias or a hidden command, and `regular::tests` checks the rest.
 
 mod addresses;
 mod app_backups;
@@ -22,22 +25,28 @@ mod locks;
 mod logins;
 mod machines;
 mod man;
+#[cfg(test)]
+mod manual;
 mod namespaces;
 mod notify;
 mod pools;
 #[cfg(test)]
 mod reference;
+mod regular;
 mod rollouts;
 mod routes;
 mod run;
 mod scheduling;
 mod sign_on;
+mod snapshots;
 mod sources;
 mod tokens;
 mod top;
+mod traps;
 mod ui;
 mod upgrade;
 mod volumes;
+mod waiting;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -51,7 +60,7 @@ pub use addresses::Address;
 pub use app_backups::{BackupPlace, Drill, RestoreApp};
 pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Start, Until, Wait};
 pub use audit::{Audit, AuditCommand};
-pub use backup::{Backup, Backups, EnableBackups};
+pub use backup::{Backup, Backups, BackupsOf, EnableBackups};
 pub use check::Check;
 pub use containers::{Attach, Cp, Exec, Port, Stats};
 pub use contexts::{ConnectOptions, Context};
@@ -63,23 +72,27 @@ pub use help::parse_words;
 pub use images::Image;
 pub use inspect::{App, Inspect, InspectKind};
 pub use locks::{Elect, Lock, Locks};
-pub use logins::{Login, Logout};
-pub use machines::{AddMachine, Invite, InviteAction, Machine};
+pub use logins::{Login, Logout, Registry};
+pub use machines::{AddMachine, Invitation, Invite, InviteAction, Machine};
 pub use man::write_man_pages;
 pub use namespaces::{Namespace, NamespaceSettings};
 pub use notify::{Notify, NotifyAdd};
 pub use pools::{Pool, PoolSettings};
+pub use regular::grammar;
 pub use rollouts::{Job, Rollout, RolloutStatus};
-pub use routes::{Acme, Route, RouteConfig};
+pub use routes::{AcmeAccount, AcmeAction, Route, RouteConfig};
 pub use run::{Gpus, Run};
-pub use scheduling::{Advise, Explain, Forecast, Foresee, Rebalance, Usage};
+pub use scheduling::{Advise, Explain, Forecast, ForecastAction, Foresee, Rebalance, Usage};
 pub use sign_on::{AddProvider, AddRule, SignIn, Sso, SsoRule};
+pub use snapshots::Snapshot;
 pub use sources::{Source, SourceSettings, SourceWait};
 pub use tokens::{Token, TokenCreate, Whoami};
 pub use top::{Top, TopOrder};
+pub use traps::{misspelt_group, trap};
 pub use ui::Ui;
 pub use upgrade::{Upgrade, UpgradeAction};
-pub use volumes::{MoveVolume, OneVolume, PromoteVolume, Secret, Volume};
+pub use volumes::{MoveVolume, OneVolume, PromoteVolume, Secret, SecretValue, Volume};
+pub use waiting::Waiting;
 
 pub type Args = Root<CliCommand>;
 
@@ -112,7 +125,7 @@ pub struct EndpointArgs {
     #[arg(long, global = true, display_order = 100, value_name = "NAME")]
     pub context: Option<String>,
     /// Trust the certificates in this PEM file for `--api https://…` [default: the system's].
-    #[arg(long, global = true, display_order = 100, value_name = "FILE")]
+    #[arg(long = "api-ca", alias = "ca-cert", global = true, display_order = 100, value_name = "FILE")]
     pub ca_cert: Option<PathBuf>,
 }
 
@@ -164,9 +177,11 @@ pub enum CliCommand {
     Usage(Usage),
     Advise(Advise),
     Explain(Explain),
+    #[command(name = "simulate", alias = "foresee")]
     Foresee(Foresee),
     Forecast(Forecast),
     Rebalance(Rebalance),
+    #[command(hide = true)]
     Lock(Lock),
     Elect(Elect),
     #[command(subcommand)]
@@ -187,6 +202,7 @@ pub enum CliCommand {
     Sso(Sso),
     Whoami(Whoami),
     Audit(Audit),
+    #[command(hide = true)]
     Backup(Backup),
     #[command(subcommand)]
     Backups(Backups),
@@ -194,10 +210,16 @@ pub enum CliCommand {
     Namespace(Box<Namespace>),
     #[command(subcommand)]
     Image(Image),
+    #[command(subcommand)]
+    Registry(Registry),
+    #[command(hide = true)]
     Login(Login),
+    #[command(hide = true)]
     Logout(Logout),
     #[command(subcommand)]
     Volume(Volume),
+    #[command(subcommand)]
+    Snapshot(Snapshot),
     #[command(subcommand)]
     Secret(Secret),
     #[command(subcommand)]
@@ -213,6 +235,13 @@ pub enum CliCommand {
     Man(Man),
 }
 
+impl CliCommand {
+    /// Whether the command passes on the exit code of a program.
+    pub fn runs_program(&self) -> bool {
+        matches!(self, Self::Run(_) | Self::Exec(_) | Self::Lock(_) | Self::Locks(Locks::Run(_)) | Self::Elect(_))
+    }
+}
+
 /// An environment variable from `--env`. Without a value, it is copied from the caller's environment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Variable {
@@ -223,7 +252,7 @@ pub struct Variable {
 /// List live tasks and the last 100 finished ones.
 #[derive(Debug, Group)]
 #[command(
-    visible_alias = "ls",
+    alias = "ls",
     after_help = "\
 Examples:
   rialto ps
@@ -308,11 +337,11 @@ Examples:
 The app stays deployed, and `rialto start` undoes the stop. The command waits until the tasks have
 stopped.")]
 pub struct Stop {
-    /// Apps or services to stop.
-    #[arg(value_name = "APP[.SERVICE]", required = true)]
+    /// Apps or services to stop [default: the app of the Compose file in the current directory].
+    #[arg(value_name = "APP[.SERVICE]")]
     pub names: Vec<String>,
     /// Do not wait for the tasks to stop.
-    #[arg(long)]
+    #[arg(short, long)]
     pub detach: bool,
     /// Maximum time to wait.
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = human::duration)]
@@ -343,15 +372,15 @@ pub struct Rm {
 #[command(after_help = "\
 Examples:
   rialto scale shop.web=3
-  rialto scale shop.web=3 shop.db=1
-  rialto scale shop.web 3
-  rialto scale shop web 3
+  rialto scale shop.web=3 shop.db=1 --wait
 
 An autoscaled service accepts 0 or a count within its bounds, and autoscaling continues from there.")]
 pub struct Scale {
     /// Services and their replica counts; `APP=N` scales every service of an app.
     #[arg(value_name = "APP.SERVICE=N", required = true)]
     pub words: Vec<String>,
+    #[command(flatten)]
+    pub waiting: Waiting,
 }
 
 /// Show who changed an app, and when.
@@ -376,29 +405,32 @@ pub struct History {
     pub all: bool,
 }
 
-/// Restore an app to an earlier revision.
+/// Return an app or a service to an earlier revision.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
   rialto rollback shop               # undo the last change, including a removal
   rialto history --all shop          # list the revisions of all generations
-  rialto rollback shop --to 5f3a09
+  rialto rollback shop --revision 5f3a09
+  rialto rollback shop.web --wait    # undo the latest rollout of one service
 
-Restarts, dispatched jobs and rollout commands other than `rollback` do not count as changes. A
+Restarts, dispatched jobs and the commands of `rialto rollout` do not count as changes. A
 removed app can be restored for as long as its history is retained.
 
 The plan is printed first. A terminal is asked if the rollback stops a service, changes a volume or
-undoes another rollback. With --to, repeating the command changes nothing.")]
+undoes another rollback. With --revision, repeating the command changes nothing.")]
 pub struct Rollback {
-    /// Name of the app.
-    #[arg(value_name = "APP", value_parser = app_to_roll_back)]
+    /// App, or one service, which returns to the revision before its latest rollout.
+    #[arg(value_name = "APP[.SERVICE]", value_parser = app_or_service)]
     pub app: String,
-    /// Revision to restore, or its last digits from `rialto history` [default: the previous one].
-    #[arg(long, value_name = "REVISION")]
+    /// The app's revision from `rialto history`, or its last digits [default: the previous one].
+    #[arg(long = "revision", alias = "to", value_name = "REVISION")]
     pub to: Option<String>,
     /// Do not ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,
+    #[command(flatten)]
+    pub waiting: Waiting,
 }
 
 /// Show a summary of the cluster as the peer sees it.
@@ -538,23 +570,35 @@ fn app_with_history(text: &str) -> Result<String, String> {
     })
 }
 
-fn app_to_roll_back(text: &str) -> Result<String, String> {
-    whole_app(text, |_, service| format!("roll back one service with `rialto rollout rollback {service}`"))
+fn app_or_service(text: &str) -> Result<String, String> {
+    match text.split('.').collect::<Vec<_>>()[..] {
+        [name] => app(name),
+        [name, service] if !service.is_empty() => app(name).map(|_| text.into()),
+        _ => Err("expected APP or APP.SERVICE".into()),
+    }
 }
 
 /// Returns whether an invalid command line names a command that passes on its child's exit code.
-pub fn names_runner(mut words: impl Iterator<Item = OsString>) -> bool {
-    words.next();
-    while let Some(word) = words.next() {
-        match word.to_str() {
-            Some("--api" | "--socket" | "--context" | "--ca-cert" | "--namespace" | "-o" | "--output") => {
-                drop(words.next())
-            }
-            Some(flag) if flag.starts_with('-') => {}
-            subcommand => return matches!(subcommand, Some("run" | "exec" | "lock" | "elect")),
-        }
+pub fn names_runner(words: impl Iterator<Item = OsString>) -> bool {
+    let words: Vec<OsString> = words.collect();
+    let mut names = command_words(&words).map(|(_, word)| word);
+    match names.next() {
+        Some("locks") => names.next() == Some("run"),
+        name => matches!(name, Some("run" | "exec" | "lock" | "elect")),
     }
-    false
+}
+
+/// Returns the words of a command line that are neither flags nor values of global options, each with its position.
+fn command_words(words: &[OsString]) -> impl Iterator<Item = (usize, &str)> {
+    const WITH_VALUE: [&str; 8] =
+        ["--api", "--socket", "--context", "--api-ca", "--ca-cert", "--namespace", "-o", "--output"];
+    let mut is_value = false;
+    let words = words.iter().map(|word| word.to_str().unwrap_or_default()).enumerate().skip(1);
+    words.filter(move |(_, word)| {
+        let was_value = is_value;
+        is_value = !was_value && WITH_VALUE.contains(word);
+        !was_value && !word.starts_with('-')
+    })
 }
 
 #[cfg(test)]

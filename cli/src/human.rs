@@ -42,6 +42,12 @@ pub fn seconds(seconds: u64) -> String {
     }
 }
 
+/// Formats a time of the API as all tables and text views show it: RFC 3339 in UTC, to the second. [`moment`] parses
+/// that. Text that is not a time is returned as it is.
+pub fn time(at: &str) -> String {
+    at.parse::<Timestamp>().map_or_else(|_| at.into(), |at| format!("{at:.0}"))
+}
+
 /// Formats the age of `at` at `now`, which is the peer's clock in Unix milliseconds. Returns `None` if `at` is not RFC
 /// 3339.
 pub fn age(at: &str, now: u64) -> Option<String> {
@@ -86,7 +92,7 @@ pub fn moment(text: &str) -> Result<Moment, String> {
     duration(text).map(Moment::Ago).map_err(wrong)
 }
 
-/// Formats Unix milliseconds as RFC 3339.
+/// Formats the time of a line of a log, given in Unix milliseconds, as RFC 3339 with milliseconds.
 pub fn stamp(ms: u64) -> String {
     let at = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     at.map_or_else(|| ms.to_string(), |at| format!("{at:.3}"))
@@ -132,6 +138,15 @@ mod tests {
         assert_eq!(stamp(1_767_225_600_250), "2026-01-01T00:00:00.250Z");
         assert!(moment("yesterday").is_err());
         assert_eq!((exit(1).as_str(), exit(143).as_str()), ("1", "143, SIGTERM"));
+    }
+
+    #[test]
+    fn a_time_is_shown_in_utc_to_the_second_and_can_be_typed_again() {
+        for at in ["2026-01-01T00:00:00Z", "2026-01-01T00:00:00.940Z", "2026-01-01T09:00:00+09:00"] {
+            assert_eq!(time(at), "2026-01-01T00:00:00Z");
+            assert_eq!(moment(&time(at)), Ok(Moment::At(1_767_225_600_000)));
+        }
+        assert_eq!(time("unknown"), "unknown");
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //!
 //! `args` defines the grammar and the help, `commands` implements each command, and `peer` selects the peer to connect
 //! to, which may be one of the stored `contexts`.
-//! `namespace` selects the namespace, `exit` maps errors to exit codes, and `name` parses task names. The other
-//! modules handle terminal input and output.
+//! `namespace` selects the namespace, `exit` maps errors to exit codes, and `name` parses task names.
+//! `listing` lists the objects of one namespace or of all. The other modules handle terminal input and output.
 
 mod amounts;
 mod args;
@@ -11,6 +11,7 @@ mod commands;
 mod contexts;
 mod exit;
 mod human;
+mod listing;
 mod live_view;
 mod name;
 mod namespace;
@@ -23,7 +24,7 @@ mod whole_lines;
 
 use std::process::ExitCode;
 
-use args::{CliCommand, Format};
+use args::Format;
 use exit::{Exit, Failure};
 use output::Output;
 
@@ -35,17 +36,17 @@ pub fn main(version: &'static str) -> ExitCode {
         Err(error) => {
             // If printing fails, the exit code still reports the error.
             let _ = error.print();
+            let words: Vec<_> = std::env::args_os().collect();
+            args::misspelt_group(&words).filter(|_| error.use_stderr()).into_iter().for_each(output::report);
             return match error.use_stderr() {
-                true if args::names_runner(std::env::args_os()) => Exit::Own.into(),
+                true if args::names_runner(words.into_iter()) => Exit::Own.into(),
                 true => Exit::Usage.into(),
                 false => Exit::Done.into(),
             };
         }
     };
-    let of_run = matches!(
-        args.subcommand,
-        CliCommand::Run(_) | CliCommand::Exec(_) | CliCommand::Lock(_) | CliCommand::Elect(_)
-    );
+    args::trap(&args).into_iter().for_each(output::report);
+    let of_run = args.subcommand.runs_program();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(Failure::new(Exit::Failed, error.to_string()), of_run),

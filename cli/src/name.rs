@@ -50,6 +50,11 @@ impl<'a> Name<'a> {
     }
 }
 
+/// Lists services that the API names `APP/SERVICE` as commands take them, `APP.SERVICE`.
+pub fn services(services: &[String]) -> String {
+    services.join(", ").replace('/', ".")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -573,3 +573,56 @@ fn contexts_are_stored_and_selected_by_precedence() {
     std::fs::write(&file, r#"{"version": 2}"#).unwrap();
     assert!(run(&format!("context add one {text}"), &[]).1.contains("unknown version 2"));
 }
+
+/// A peer with the namespaces `default` and `team`. It also lists `gone` until a request names that namespace.
+fn peer_with_namespaces() -> (tempfile::TempDir, program::fake::Peer) {
+    let is_gone = AtomicBool::new(false);
+    peer(move |request, response| {
+        let (path, namespace) = request.path.split_once("?namespace=").unwrap_or((&request.path, "default"));
+        let at = "2026-01-01T00:00:00.940Z";
+        match path {
+            "/v1/version" => response.json(json!({ "version": "1", "protocol": 4 })),
+            "/v1/namespaces" => {
+                let gone = (!is_gone.load(Ordering::SeqCst)).then_some("gone");
+                let names = ["default", "team"].into_iter().chain(gone);
+                response.json(json!({ "namespaces": Vec::from_iter(names.map(|name| json!({ "name": name }))) }));
+            }
+            _ if namespace == "gone" => {
+                is_gone.store(true, Ordering::SeqCst);
+                response.refuse(404, "not_found", "namespace gone not found");
+            }
+            "/v1/secrets" => {
+                let secret = json!({ "name": format!("{namespace}-key"), "set_at": at, "services": ["blog/db"] });
+                response.json(json!({ "secrets": [secret] }));
+            }
+            "/v1/volumes" => response.json(json!({ "volumes": [{
+                "name": "blog/db", "id": "0a", "machine": "m1", "state": "here", "services": ["blog/db"], "made_at": at,
+            }] })),
+            _ => response.refuse(404, "not_found", "no such route"),
+        }
+    })
+}
+
+#[test]
+fn a_list_of_all_namespaces_names_the_namespace_of_each_row() {
+    let (_dir, peer) = peer_with_namespaces();
+    let expected = "\
+NAMESPACE  NAME         SET                   SERVICES
+default    default-key  2026-01-01T00:00:00Z  blog.db
+team       team-key     2026-01-01T00:00:00Z  blog.db
+";
+    assert_eq!(invoke(&peer, "secret ls -A"), (0, expected.into(), String::new()));
+    let secrets: Value = serde_json::from_str(&invoke(&peer, "secret ls -A -o json").1).unwrap();
+    let of_team = json!({ "namespace": "team", "name": "team-key", "set_at": "2026-01-01T00:00:00.940Z", "services": ["blog/db"] });
+    assert_eq!(secrets[1], of_team);
+    assert_eq!(invoke(&peer, "framework ls -A").0, 3, "a missing route is not an empty list");
+}
+
+#[test]
+fn a_list_of_one_namespace_does_not_name_it() {
+    let (_dir, peer) = peer_with_namespaces();
+    let expected = "NAME     MACHINE  STATE      SERVICES\nblog/db  m1       available  blog.db\n";
+    assert_eq!(invoke(&peer, "volume ls").1, expected);
+    let volumes: Value = serde_json::from_str(&invoke(&peer, "volume ls -o json").1).unwrap();
+    assert_eq!((volumes[0].get("namespace"), &volumes[0]["services"]), (None, &json!(["blog/db"])));
+}

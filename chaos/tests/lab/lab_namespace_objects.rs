@@ -4,6 +4,7 @@ use std::fs;
 
 use rialto_chaos::netns::{Lab, Output, run_within, until};
 use rialto_protocol::api::{TaskRow, VolumeRow};
+use serde_json::Value;
 
 use crate::{TIMEOUT, app_file, cluster_of};
 
@@ -138,6 +139,12 @@ impl<'a> User<'a> {
     }
 }
 
+fn namespaces_of(objects: &[Value]) -> Vec<&str> {
+    let mut names: Vec<&str> = objects.iter().map(|object| object["namespace"].as_str().unwrap()).collect();
+    names.dedup();
+    names
+}
+
 #[test]
 fn namespaces_with_identical_names_see_only_their_own_objects() {
     let Some(lab) = cluster_of(2, 2) else { return };
@@ -162,6 +169,15 @@ fn namespaces_with_identical_names_see_only_their_own_objects() {
         }
         ada.never_sees(&["bob", "team", "|"]);
         bob.never_sees(&[ada.name, "hidden", "absent", "|"]);
+    }
+    for noun in ["app", "volume", "secret"] {
+        let admins = admin.json::<Vec<Value>>(&[noun, "ls", "-A"]).unwrap();
+        assert_eq!(namespaces_of(&admins), ["default", "team"], "{noun}");
+        let bobs: Vec<Value> = bob.done(&[noun, "ls", "-A", "-o", "json"]).json().unwrap();
+        assert_eq!(namespaces_of(&bobs), ["team"], "{noun}");
+    }
+    for noun in ["job", "source", "framework", "image", "locks"] {
+        bob.done(&[noun, "ls", "-A"]);
     }
     let clash = bob.deploy("open", HIDDEN);
     assert!(clash.stderr.contains("published by another namespace") && !clash.stderr.contains("hidden"), "{clash:?}");

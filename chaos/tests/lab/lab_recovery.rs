@@ -109,10 +109,16 @@ fn one_command_brings_back_the_apps_images_and_volumes_of_a_lost_cluster() {
     let enabled = slowly(lab.machine(1), PASSPHRASE, &["backups", "enable", &target]).ok().unwrap();
     assert!(enabled.stderr.contains("keep the passphrase"), "{enabled:?}");
     wait_for_output("the age", lab.machine(0), &["status"], |status| {
-        status.stdout.contains(&format!("ago, to {target}"))
+        status.stdout.contains(&format!("old, to {target}"))
     });
     assert!(lab.machine(0).metrics().unwrap().keys().any(|name| name.starts_with("rialto_cluster_backup_age_seconds")));
     assert!(!lab.machine(0).done(&["secret", "ls"]).unwrap().stdout.contains("@backup"));
+    // One of the machines forwards the listing.
+    for machine in [lab.machine(0), lab.machine(1)] {
+        let listed: Vec<Value> = slowly(machine, "", &["backups", "ls", "-o", "json"]).json().unwrap();
+        let last = state(machine).last.unwrap().id;
+        assert!(listed.iter().any(|row| row["id"] == last && row["of_other_cluster"] == false), "{listed:?}");
+    }
 
     // The new machine has the directory at another path, and does not allow it.
     let moved = format!("{target}-elsewhere");

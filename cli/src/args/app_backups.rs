@@ -1,4 +1,4 @@
-//! Arguments of `rialto app backups`, `restore` and `drill`.
+//! Arguments of `rialto app restore` and `rialto app drill`.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub struct RestoreApp {
     #[arg(long, value_name = "ID", default_value = "latest")]
     pub from: String,
     /// With `volumes` or snapshots, also return to this revision of `rialto history`.
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "REVISION")]
     pub revision: Option<String>,
     #[command(flatten)]
     pub place: BackupPlace,
@@ -52,7 +52,7 @@ pub struct Drill {
     /// ID of a backup of the app, `latest`, or `volumes` for each volume's newest backup.
     #[arg(long, value_name = "ID", default_value = "volumes")]
     pub from: String,
-    /// Maximum time for the copy to become healthy, and for each command. Default: that of the app file, or 5m.
+    /// Maximum time for the copy to become healthy, and for each command [default: that of the app file, or 5m].
     #[arg(long, value_name = "TIME", value_parser = human::duration)]
     pub timeout: Option<Duration>,
     /// Command that must succeed in the copy. It replaces those of the app file.

@@ -14,8 +14,8 @@ pub struct AppFiles {
     /// Compose file, or `-` for stdin; repeat to override earlier files.
     ///
     /// The default is the files in `COMPOSE_FILE`. Without that variable, it is the first of `compose.yaml`,
-    /// `compose.yml`, `docker-compose.yml` and `docker-compose.yaml` in the current directory, plus an override file if
-    /// there is one.
+    /// `compose.yml`, `docker-compose.yml` and `docker-compose.yaml` in the current directory or the nearest one above it,
+    /// plus an override file if there is one.
     #[arg(short, long, value_name = "FILE", action = ArgAction::Append)]
     pub file: Vec<PathBuf>,
     /// Name of the app.
@@ -38,7 +38,7 @@ pub struct AppFiles {
 /// Create or update an app from its Compose file.
 #[derive(Debug, Group)]
 #[command(
-    visible_alias = "up",
+    alias = "up",
     after_help = "\
 Examples:
   rialto deploy                              # the Compose file in the current directory
@@ -88,7 +88,7 @@ pub struct Deploy {
 /// Show the changes that a deploy would make.
 #[derive(Debug, Group)]
 #[command(
-    visible_alias = "diff",
+    alias = "diff",
     after_help = "\
 Examples:
   rialto plan                           # compare the Compose file here with the deployed app
@@ -153,9 +153,9 @@ Examples:
 A service is restarted by a rollout, as if it had been changed. The command waits until the new
 tasks are ready.")]
 pub struct Restart {
-    /// App, service or task, or the claim ID of one copy of a task.
+    /// App, service or task, or the claim ID of one copy of a task [default: the app of the Compose file here].
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
-    pub name: String,
+    pub name: Option<String>,
     /// Do not wait for the new tasks to run.
     #[arg(short, long)]
     pub detach: bool,
@@ -175,8 +175,8 @@ Each service gets the replicas that it had before, and its schedule or autoscali
 that was scaled to 0 before the stop starts only if you name it. The command waits until the tasks
 are ready.")]
 pub struct Start {
-    /// Apps or services to start.
-    #[arg(value_name = "APP[.SERVICE]", required = true)]
+    /// Apps or services to start [default: the app of the Compose file in the current directory].
+    #[arg(value_name = "APP[.SERVICE]")]
     pub names: Vec<String>,
     /// Do not wait for the tasks to run.
     #[arg(short, long)]

@@ -1,21 +1,21 @@
-//! Arguments of `rialto backup` and `rialto backups`.
+//! Arguments of `rialto backups`.
 
 use std::path::PathBuf;
 
 use clap::{Args as Group, Subcommand};
 use rialto_protocol::model::protection::Retention;
 
-/// Write an encrypted backup of the cluster.
+/// Write an encrypted backup of the cluster to a file.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto backup cluster.backup    # prompts for a passphrase
-  RIALTO_BACKUP_PASSPHRASE=$(pass show rialto) rialto backup cluster.backup
+  rialto backups export cluster.backup    # prompts for a passphrase
+  RIALTO_BACKUP_PASSPHRASE=$(pass show rialto) rialto backups export cluster.backup
 
 The backup holds the apps with their history, the secrets, configs and registry logins, and the
 lock store without its leases. It does not hold the contents of volumes or images. To create a new
-cluster from it, run `rialtod --restore FILE` on an empty data directory. `rialto backups` schedules
-backups that include the images.
+cluster from it, run `rialtod --restore FILE` on an empty data directory. The backups of
+`rialto backups enable` include the images.
 
 The command fails if the lock group has no quorum. An existing file is replaced only by a complete
 backup.")]
@@ -28,29 +28,57 @@ pub struct Backup {
     pub allow_stale: bool,
 }
 
-/// Schedule backups of the cluster, or show their state.
+/// Back up the cluster, an app or a volume.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
   rialto backups enable s3:https://s3.example.com/backups --credentials s3.env
   rialto backups enable /mnt/nas/backups --schedule @hourly --keep hourly=24,daily=7
+  rialto backups create --app shop
   rialto backups status
 
 After the loss of all machines, `rialtod --restore TARGET` brings back the apps, secrets and images,
 and the volumes that have backups of their own.")]
 pub enum Backups {
-    /// Schedule backups to a target, and take the first one.
+    /// Schedule backups of the cluster to a target, and take the first one.
     ///
     /// The passphrase comes from a prompt or from `RIALTO_BACKUP_PASSPHRASE`. Keep it outside the cluster.
     #[command(after_help = "Example:\n  rialto backups enable sftp:backup@nas:/srv/rialto --credentials nas.env")]
     Enable(EnableBackups),
-    /// Show the schedule, the last backup and the volumes that a restore still awaits.
+    /// Show the cluster's schedule, its last backup and the volumes that a restore still awaits.
     #[command(after_help = "Example:\n  rialto backups status -o json")]
     Status,
-    /// Take a backup now, and wait for it.
-    #[command(after_help = "Example:\n  rialto backups now")]
-    Now,
-    /// End the scheduled backups. Those at the target stay.
+    /// Take a backup of the cluster, an app or a volume now, and wait for it.
+    #[command(
+        alias = "now",
+        after_help = "\
+Examples:
+  rialto backups create                         # the cluster, to the target of backups enable
+  rialto backups create --app shop              # the app's revision, secrets and volumes
+  rialto backups create --volume shop/pgdata    # to the target in x-rialto.backup
+
+In the backup of an app, the volumes on one machine show the same moment. Their tasks pause briefly
+for that. The command prints the ID of an app's or a volume's backup."
+    )]
+    Create(BackupsOf),
+    /// List the backups of the cluster, an app or a volume.
+    #[command(after_help = "\
+Examples:
+  rialto backups ls                         # the IDs for rialtod --restore TARGET#ID
+  rialto backups ls --app shop              # the IDs for rialto app restore --from ID
+  rialto backups ls --volume shop/pgdata    # the IDs for rialto volume restore --from ID
+
+The app or the volume need not exist, and its machine may be down.",
+        mut_arg("target", |target| target.requires("app"))
+    )]
+    Ls {
+        #[command(flatten)]
+        of: BackupsOf,
+        #[command(flatten)]
+        place: super::BackupPlace,
+    },
+    Export(Backup),
+    /// End the scheduled backups of the cluster. Those at the target stay.
     #[command(after_help = "Example:\n  rialto backups disable")]
     Disable,
 }
@@ -72,4 +100,14 @@ pub struct EnableBackups {
     /// Leave out imported and built images.
     #[arg(long)]
     pub no_images: bool,
+}
+
+#[derive(Debug, Group)]
+pub struct BackupsOf {
+    /// Act on this app instead of the cluster.
+    #[arg(long, value_name = "APP")]
+    pub app: Option<String>,
+    /// Act on this volume instead of the cluster.
+    #[arg(long, value_name = "NAME", conflicts_with = "app")]
+    pub volume: Option<String>,
 }

@@ -9,7 +9,7 @@ use clap::{Args as Group, Subcommand};
 #[command(after_help = "\
 Examples:
   rialto context connect-string - <token    # on the cluster
-  rialto context add prod -                 # on a laptop; paste the connect string
+  rialto context create prod -                 # on a laptop; paste the connect string
   rialto --context prod ps
 
 A command connects as the first of these selects: `--context`, `--api` or `--socket`; RIALTO_CONTEXT;
@@ -18,21 +18,14 @@ pub enum Context {
     /// Store a connect string under a name.
     #[command(after_help = "\
 Examples:
-  rialto context add prod rialto-connect1.…
-  rialto context add prod - <connect-string    # keeps the token out of the shell's history
+  rialto context create prod rialto-connect1.…
+  rialto context create prod - <connect-string    # keeps the token out of the shell's history
 
 On a machine without a local peer, the first context becomes the current one.")]
-    Add {
-        /// Name of the context.
-        #[arg(value_parser = name)]
-        name: String,
-        /// Connect string, or `-` to read it from stdin.
-        #[arg(value_name = "CONNECT-STRING", default_value = "-")]
-        connect_string: String,
-        /// Replace a context of the same name.
-        #[arg(short, long)]
-        force: bool,
-    },
+    Create(NewContext),
+    /// Same as `rialto context create`.
+    #[command(hide = true, mut_arg("replace", |flag| flag.short('f').long("force")))]
+    Add(NewContext),
     Login(super::SignIn),
     /// List the contexts.
     #[command(after_help = "Example:\n  rialto context ls")]
@@ -67,6 +60,19 @@ Examples:
     Root,
 }
 
+#[derive(Debug, Group)]
+pub struct NewContext {
+    /// Name of the context.
+    #[arg(value_parser = name)]
+    pub name: String,
+    /// Connect string, or `-` to read it from stdin.
+    #[arg(value_name = "CONNECT-STRING", default_value = "-")]
+    pub connect_string: String,
+    /// Replace a context of the same name.
+    #[arg(long)]
+    pub replace: bool,
+}
+
 /// The options that adapt a connect string to the operator's network and certificates.
 #[derive(Debug, Default, Group)]
 pub struct ConnectOptions {
@@ -74,7 +80,7 @@ pub struct ConnectOptions {
     #[arg(long = "address", value_name = "https://HOST:PORT")]
     pub addresses: Vec<String>,
     /// PEM file with the authority of your own certificates, for peers that use `--api-tls-cert`.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "ca", alias = "root", value_name = "FILE")]
     pub root: Option<PathBuf>,
 }
 

@@ -8,13 +8,17 @@ use clap::{Args as Group, Subcommand};
 
 /// Manage the servers that get the tasks' output by OTLP over HTTP.
 #[derive(Debug, Subcommand)]
-#[command(after_help = "Examples:\n  rialto log-receiver add otel http://192.0.2.7:4318\n  rialto log-receiver ls")]
+#[command(after_help = "Examples:\n  rialto log-receiver create otel http://192.0.2.7:4318\n  rialto log-receiver ls")]
 pub enum LogReceiver {
     /// Forward the namespace's new output to a server.
-    #[command(after_help = "\
+    #[command(
+        name = "create",
+        alias = "add",
+        after_help = "\
 Examples:
-  rialto log-receiver add otel http://collector.monitoring.rialto.internal:4318
-  rialto log-receiver add loki https://logs.example.com/otlp/v1/logs --headers-secret loki --cluster")]
+  rialto log-receiver create otel http://collector.monitoring.rialto.internal:4318
+  rialto log-receiver create loki https://logs.example.com/otlp/v1/logs --headers-secret loki --cluster"
+    )]
     Add {
         /// Name of the receiver.
         name: String,
@@ -34,10 +38,10 @@ Examples:
         replace: bool,
     },
     /// List the receivers, with the lines that were sent and dropped.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto log-receiver ls -o json")]
+    #[command(alias = "list", after_help = "Example:\n  rialto log-receiver ls -o json")]
     Ls,
     /// Remove a receiver, and delete its buffered lines.
-    #[command(visible_alias = "remove", after_help = "Example:\n  rialto log-receiver rm otel")]
+    #[command(alias = "remove", after_help = "Example:\n  rialto log-receiver rm otel")]
     Rm {
         /// Name of the receiver.
         name: String,

@@ -11,8 +11,12 @@ Examples:
   rialto ps spark")]
 pub enum Framework {
     /// List the open frameworks.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto framework ls")]
-    Ls,
+    #[command(alias = "list", after_help = "Example:\n  rialto framework ls")]
+    Ls {
+        /// Show the frameworks of every namespace that you have access to.
+        #[arg(short = 'A', long)]
+        all_namespaces: bool,
+    },
     /// Show a framework's settings, groups and unacknowledged tasks.
     #[command(after_help = "Example:\n  rialto framework inspect spark")]
     Inspect {
@@ -20,7 +24,7 @@ pub enum Framework {
         name: String,
     },
     /// Close frameworks and stop their tasks.
-    #[command(visible_alias = "remove", after_help = "Example:\n  rialto framework rm spark")]
+    #[command(alias = "remove", after_help = "Example:\n  rialto framework rm spark")]
     Rm {
         /// Names of the frameworks.
         #[arg(required = true, value_name = "NAME")]

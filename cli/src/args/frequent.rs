@@ -2,13 +2,13 @@
 
 use std::ffi::OsString;
 
-use clap::{Args as _, Command, CommandFactory};
+use clap::{Args as _, Command, CommandFactory, Subcommand};
 
-use super::{Cp, Exec, Inspect, Lock, Logs, Port, Ps, Rm, Root, Run, Scale, Status, Wait};
+use super::{Cp, Exec, Inspect, Lock, Locks, Logs, Port, Ps, Rm, Root, Run, Scale, Status, Wait};
 
 type Augment = fn(Command) -> Command;
 
-const COMMANDS: [(&str, Augment); 12] = [
+const COMMANDS: [(&str, Augment); 13] = [
     ("run", Run::augment_args),
     ("ps", Ps::augment_args),
     ("inspect", Inspect::augment_args),
@@ -20,7 +20,8 @@ const COMMANDS: [(&str, Augment); 12] = [
     ("rm", Rm::augment_args),
     ("scale", Scale::augment_args),
     ("status", Status::augment_args),
-    ("lock", Lock::augment_args),
+    ("lock", |lock| Lock::augment_args(lock).hide(true)),
+    ("locks", |locks| Locks::augment_subcommands(locks).subcommand_required(true).arg_required_else_help(true)),
 ];
 
 /// Returns the global options, and the frequent commands that appear among `words`. A line that this grammar accepts means

@@ -7,9 +7,9 @@ use std::ffi::OsString;
 use std::fmt::Write;
 
 use clap::error::ErrorKind;
-use clap::{Arg, Command, CommandFactory, FromArgMatches};
+use clap::{Arg, Command, FromArgMatches};
 
-use super::{Args, CliCommand, frequent, run};
+use super::{Args, CliCommand, frequent, regular, run};
 
 /// The headings of `rialto --help` and the commands under each, in display order.
 pub(super) const HEADINGS: &[(&str, &[&str])] = &[
@@ -36,7 +36,7 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
             "advise",
         ],
     ),
-    ("Images and data", &["image", "login", "logout", "volume", "secret"]),
+    ("Images and data", &["image", "registry", "volume", "snapshot", "backups", "secret"]),
     (
         "Cluster",
         &[
@@ -48,18 +48,36 @@ pub(super) const HEADINGS: &[(&str, &[&str])] = &[
             "events",
             "notify",
             "explain",
-            "foresee",
+            "simulate",
             "forecast",
             "rebalance",
-            "backup",
-            "backups",
             "doctor",
             "ui",
         ],
     ),
     ("Users and quotas", &["namespace", "token", "sso", "whoami", "audit"]),
-    ("Locks and elections", &["lock", "elect", "locks"]),
+    ("Locks and elections", &["locks", "elect"]),
     ("Other", &["context", "version", "completion"]),
+];
+
+/// The commands of `rialto -h`, which must fit into a terminal of 24 lines and 80 columns.
+const EVERYDAY: [(&str, &str); 16] = [
+    ("deploy", "Create or update an app from its Compose file"),
+    ("plan", "Show the changes that a deploy would make"),
+    ("check", "Say whether an app is safe, and how to make it so"),
+    ("ps", "List tasks"),
+    ("logs", "Print the output of a task, a service or an app"),
+    ("exec", "Run a command in a task"),
+    ("run", "Run a container somewhere in the cluster"),
+    ("scale", "Set the number of replicas of a service"),
+    ("restart", "Restart an app, a service or a task"),
+    ("rollback", "Return an app or a service to an earlier revision"),
+    ("rm", "Remove apps"),
+    ("status", "Show a summary of the cluster"),
+    ("machine", "Add, list, drain and remove machines"),
+    ("volume", "List, move and restore volumes"),
+    ("backups", "Back up the cluster, an app or a volume"),
+    ("ui", "Open the dashboard"),
 ];
 
 /// The exit codes of most commands.
@@ -75,7 +93,8 @@ pub(super) const EXIT_CODES: &[(&str, &str)] = &[
 ];
 
 /// Introduces [`CHILD_EXIT_CODES`].
-pub(super) const CHILD_EXIT: &str = "`run`, `exec`, `lock` and `elect` exit with the code of their command, or with:";
+pub(super) const CHILD_EXIT: &str =
+    "`run`, `exec`, `locks run` and `elect` exit with the code of their command, or with:";
 
 /// The exit codes of the commands that run another program.
 pub(super) const CHILD_EXIT_CODES: &[(&str, &str)] = &[
@@ -93,8 +112,8 @@ pub(super) const VARIABLES: &[(&str, &str)] = &[
     ("RIALTO_SOCKET", "Default for `--socket`; ignored if `RIALTO_API` is set"),
     ("RIALTO_API_TOKEN", "Token from `rialto token create`, or a peer's `DATA/api-token`"),
     ("RIALTO_NAMESPACE", "Default for `--namespace`"),
-    ("RIALTO_CA_CERT", "Default for `--ca-cert`"),
-    ("RIALTO_BACKUP_PASSPHRASE", "Passphrase for `backup` and `backups enable`, instead of a prompt"),
+    ("RIALTO_CA_CERT", "Default for `--api-ca`"),
+    ("RIALTO_BACKUP_PASSPHRASE", "Passphrase for `backups enable` and `backups export`, instead of a prompt"),
     ("XDG_RUNTIME_DIR", "Non-root users try `rialto/rialto.sock` here before `/run/rialto/rialto.sock`"),
     ("XDG_DATA_HOME", "Used if `XDG_RUNTIME_DIR` is not set; defaults to `$HOME/.local/share`"),
     ("XDG_CONFIG_HOME", "Contexts are in `rialto/contexts.json` here; defaults to `$HOME/.config`"),
@@ -113,6 +132,9 @@ pub fn parse(version: &'static str) -> Result<Args, clap::Error> {
 
 /// Parses a command line. `run` has two grammars, because it takes either an image or `--service`.
 pub fn parse_words(version: &'static str, words: &[OsString]) -> Result<Args, clap::Error> {
+    if let Some(words) = regular::as_list(words) {
+        return parse_words(version, &words);
+    }
     let parse_with = |adapt: fn(Command) -> Command| {
         let quick = adapt(frequent::grammar(words).version(version)).try_get_matches_from(words);
         match quick.and_then(|mut matches| Args::from_arg_matches_mut(&mut matches)) {
@@ -120,6 +142,10 @@ pub fn parse_words(version: &'static str, words: &[OsString]) -> Result<Args, cl
             parsed => return parsed,
         }
         let mut command = adapt(command().version(version));
+        if !words.iter().any(|word| word == "--help") {
+            let template = short_template(&command);
+            command = command.help_template(template);
+        }
         let mut matches = command.try_get_matches_from_mut(words)?;
         Args::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
     };
@@ -138,9 +164,20 @@ pub fn parse_words(version: &'static str, words: &[OsString]) -> Result<Args, cl
 
 /// Returns the grammar with the grouped help page.
 pub(super) fn command() -> Command {
-    let command = wrap_long_help(Args::command());
+    let command = wrap_long_help(regular::grammar());
     let template = template(&command);
     command.help_template(template)
+}
+
+fn short_template(command: &Command) -> String {
+    let header = command.get_styles().get_header();
+    let literal = command.get_styles().get_literal();
+    let mut text =
+        format!("{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{header}Everyday commands:{header:#}\n");
+    for (name, summary) in EVERYDAY {
+        let _ = writeln!(text, "  {literal}{name:8}{literal:#}  {summary}");
+    }
+    text + "\n`rialto --help` lists all commands, and `rialto COMMAND --help` has examples."
 }
 
 fn template(command: &Command) -> String {
@@ -155,7 +192,8 @@ fn template(command: &Command) -> String {
     for (heading, names) in HEADINGS {
         let _ = writeln!(text, "\n{header}{heading}:{header:#}");
         for one in names.iter().filter_map(|name| command.find_subcommand(name)) {
-            text += &rows(&[(one.get_name(), &summary(one))], name_width);
+            text +=
+                &rows(&[(one.get_name(), &one.get_about().map(ToString::to_string).unwrap_or_default())], name_width);
         }
     }
     let code_width = widest(CHILD_EXIT_CODES);
@@ -164,13 +202,6 @@ fn template(command: &Command) -> String {
     let _ = write!(text, "\n{header}Exit codes:{header:#}\n{}", rows(EXIT_CODES, code_width));
     let _ = write!(text, "\n  {CHILD_EXIT}\n{}", rows(CHILD_EXIT_CODES, code_width));
     text + "\nRun `rialto COMMAND --help` for a command's options and examples."
-}
-
-/// Returns a command's one-line description, followed by its aliases.
-fn summary(command: &Command) -> String {
-    let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-    let aliases: Vec<&str> = command.get_visible_aliases().collect();
-    if aliases.is_empty() { about } else { format!("{about} [alias: {}]", aliases.join(", ")) }
 }
 
 /// Wraps the long help of every argument. clap wraps text only with its `wrap_help` feature.
@@ -218,6 +249,21 @@ mod tests {
             let (_, section) = page.split_once(&format!("\n{heading}:\n")).expect(heading);
             let shown: Vec<&str> = section.lines().map_while(|line| line.split_whitespace().next()).collect();
             assert_eq!(shown, *names, "{page}");
+        }
+    }
+
+    #[test]
+    fn the_short_help_fits_one_screen_and_the_long_help_has_all_commands() {
+        let page = |line: &str| crate::args::tests::read(line).unwrap_err().to_string();
+        for short in [page("-h"), page("")] {
+            assert!(short.lines().count() < 24 && short.lines().all(|line| line.len() <= 80), "{short}");
+        }
+        for (name, _) in EVERYDAY {
+            assert!(HEADINGS.iter().any(|(_, names)| names.contains(&name)), "{name}");
+        }
+        let long = page("--help");
+        for name in HEADINGS.iter().flat_map(|(_, names)| *names) {
+            assert!(long.contains(&format!("\n  {name} ")), "{name}");
         }
     }
 

@@ -10,15 +10,12 @@ use crate::human;
 
 /// Pull, import, save, list and remove images.
 #[derive(Debug, Subcommand)]
-#[command(
-    visible_alias = "images",
-    after_help = "\
+#[command(after_help = "\
 Examples:
   rialto image pull registry.example/shop/web:1
   rialto image import ./web --name web:1
   docker save web:1 | rialto image import -
-  rialto image ls"
-)]
+  rialto image ls")]
 pub enum Image {
     /// Pull an image from its registry.
     #[command(after_help = "\
@@ -69,8 +66,12 @@ Examples:
         file: PathBuf,
     },
     /// List images and the machines that have them.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto image ls -o json")]
-    Ls,
+    #[command(alias = "list", after_help = "Example:\n  rialto image ls -o json")]
+    Ls {
+        /// Show the images of every namespace that you have access to.
+        #[arg(short = 'A', long)]
+        all_namespaces: bool,
+    },
     /// Show an image's command, ports, volumes, labels and health check.
     #[command(after_help = "Examples:\n  rialto image inspect web:1\n  rialto image inspect web:1 -o json")]
     Inspect {
@@ -79,7 +80,7 @@ Examples:
         name: String,
     },
     /// Remove images from all machines; running tasks keep their layers.
-    #[command(visible_alias = "remove", after_help = "Example:\n  rialto image rm web:1")]
+    #[command(alias = "remove", after_help = "Example:\n  rialto image rm web:1")]
     Rm {
         /// Names of the images.
         #[arg(value_parser = image, required = true)]
@@ -93,7 +94,7 @@ Examples:
     },
     /// Delete the earlier builds and the layers that nothing needs, on all machines.
     #[command(
-        visible_alias = "prune",
+        alias = "prune",
         after_help = "\
 Examples:
   rialto image gc

@@ -2,28 +2,40 @@
 
 use clap::{Args as Group, Subcommand, ValueEnum};
 
-/// List, back up and restore apps.
+/// List, show, remove and restore apps.
 #[derive(Debug, Subcommand)]
-#[command(visible_alias = "apps", after_help = "Examples:\n  rialto app ls\n  rialto app backup shop")]
+#[command(after_help = "Examples:\n  rialto app ls\n  rialto app restore shop")]
 pub enum App {
     /// List apps with their services and task counts.
-    #[command(visible_alias = "list", after_help = "Examples:\n  rialto app ls\n  rialto app ls --all -o json")]
+    #[command(alias = "list", after_help = "Examples:\n  rialto app ls\n  rialto app ls --all -o json")]
     Ls {
         /// Include the one-off tasks of `rialto run`.
         #[arg(short, long)]
         all: bool,
+        /// Show the apps of every namespace that you have access to.
+        #[arg(short = 'A', long)]
+        all_namespaces: bool,
     },
-    /// Back up an app's revision, its own secrets and its volumes, and print the backup's ID.
-    ///
-    /// The volumes on one machine show the same moment. Their tasks pause briefly for that.
-    #[command(after_help = "Example:\n  rialto app backup shop")]
+    /// Show an app's services and tasks.
+    #[command(after_help = "Example:\n  rialto app inspect shop")]
+    Inspect {
+        /// Name of the app.
+        #[arg(value_name = "APP", value_parser = super::app)]
+        app: String,
+    },
+    #[command(
+        after_help = "Examples:\n  rialto app rm shop\n  rialto app rm --volumes shop    # also delete its volumes and secrets"
+    )]
+    Rm(super::Rm),
+    /// Same as `rialto backups create --app`.
+    #[command(hide = true)]
     Backup {
         /// App to back up.
         #[arg(value_name = "APP")]
         app: String,
     },
-    /// List the backups of a whole app.
-    #[command(after_help = "Example:\n  rialto app backups shop")]
+    /// Same as `rialto backups ls --app`.
+    #[command(hide = true)]
     Backups {
         /// App whose backups to list. It need not exist.
         #[arg(value_name = "APP")]

@@ -1,4 +1,4 @@
-//! Arguments of `rialto lock`, `rialto elect` and `rialto locks`.
+//! Arguments of `rialto locks` and `rialto elect`.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use crate::human;
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto lock nightly -- ./backup
-  rialto lock --no-wait nightly -- ./backup    # skip the backup if the lock is held
-  rialto lock --wait 10m --ttl 30s deploy -- sh -c 'echo token $RIALTO_FENCE_TOKEN'
+  rialto locks run nightly -- ./backup
+  rialto locks run --no-wait nightly -- ./backup    # skip the backup if the lock is held
+  rialto locks run --timeout 10m --ttl 30s deploy -- sh -c 'echo token $RIALTO_FENCE_TOKEN'
 
 `rialto` queues for the lock, then holds it with a lease that it renews. If the lease cannot be
 renewed, the command receives SIGTERM, and SIGKILL before the lease expires. Ctrl-Z is ignored.
@@ -28,7 +28,7 @@ pub struct Lock {
     #[command(flatten)]
     pub lease: Lease,
     /// Maximum time to wait for the lock [default: no limit].
-    #[arg(long, value_name = "TIME", value_parser = human::duration)]
+    #[arg(long = "timeout", alias = "wait", value_name = "TIME", value_parser = human::duration)]
     pub wait: Option<Duration>,
     /// Fail at once if the lock is held.
     #[arg(long, conflicts_with = "wait")]
@@ -50,7 +50,7 @@ Examples:
   rialto elect db --observe                           # print the leader and every change
 
 The command gets a fencing token in `RIALTO_FENCE_TOKEN`. It is stopped, and the exit code is set,
-as with `rialto lock`. `etcdctl elect NAME VALUE` takes part in the same election.")]
+as with `rialto locks run`. `etcdctl elect NAME VALUE` takes part in the same election.")]
 pub struct Elect {
     #[command(flatten)]
     pub lease: Lease,
@@ -91,19 +91,25 @@ fn name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Inspect and repair locks and the lock group.
+/// Take, inspect and repair locks.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
+  rialto locks run nightly -- ./backup
   rialto locks ls
-  rialto locks show nightly
+  rialto locks inspect nightly
   rialto locks voters -o json")]
 pub enum Locks {
+    Run(Lock),
     /// List locks and elections with their holders and queue lengths.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto locks ls -o json")]
-    Ls,
+    #[command(alias = "list", after_help = "Example:\n  rialto locks ls -o json")]
+    Ls {
+        /// Show the locks of every namespace that you have access to.
+        #[arg(short = 'A', long)]
+        all_namespaces: bool,
+    },
     /// Show the holder and the queue of a lock or election.
-    #[command(after_help = "Example:\n  rialto locks show nightly")]
+    #[command(name = "inspect", alias = "show", after_help = "Example:\n  rialto locks inspect nightly")]
     Show {
         /// Name of the lock or election.
         #[arg(value_name = "NAME", value_parser = name)]
@@ -142,7 +148,7 @@ pub struct ForceNewGroup {
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto locks show nightly     # check the holder first
+  rialto locks inspect nightly     # check the holder first
   rialto locks break nightly    # asks for confirmation on a terminal
   rialto locks break --yes nightly
 

@@ -1,14 +1,24 @@
-//! Arguments of `rialto login` and `rialto logout`.
+//! Arguments of `rialto registry`.
 
-use clap::Args as Group;
+use clap::{Args as Group, Subcommand};
+
+/// Manage the credentials of image registries.
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  rialto registry login registry.example:5000 -u ada\n  rialto registry ls")]
+pub enum Registry {
+    Login(Login),
+    /// List the registries that have stored credentials.
+    #[command(after_help = "Example:\n  rialto registry ls")]
+    Ls,
+    Logout(Logout),
+}
 
 /// Store registry credentials for the namespace, on all machines.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto login registry.example:5000 -u ada    # prompts for the password
-  pass show registry | rialto login registry.example -u ada --password-stdin
-  rialto login --list
+  rialto registry login registry.example:5000 -u ada    # prompts for the password
+  pass show registry | rialto registry login registry.example -u ada --password-stdin
 
 The peer checks the credentials with the registry before it stores them. The password is stored
 encrypted on every machine, and a machine decrypts it when it pulls an image. In the default
@@ -26,14 +36,14 @@ pub struct Login {
     /// Do not verify the credentials, for example if the peer cannot reach the registry.
     #[arg(long)]
     pub unchecked: bool,
-    /// List the registries that have stored credentials.
-    #[arg(long, conflicts_with_all = ["registry", "user", "password_stdin", "unchecked"])]
+    /// Same as `rialto registry ls`.
+    #[arg(long, hide = true, conflicts_with_all = ["registry", "user", "password_stdin", "unchecked"])]
     pub list: bool,
 }
 
 /// Remove the stored credentials of a registry.
 #[derive(Debug, Group)]
-#[command(after_help = "Example:\n  rialto logout registry.example:5000")]
+#[command(after_help = "Example:\n  rialto registry logout registry.example:5000")]
 pub struct Logout {
     /// Registry, `HOST[:PORT]`.
     #[arg(value_name = "REGISTRY")]

@@ -7,31 +7,29 @@ use clap::{Args as Group, Subcommand};
 
 use crate::human;
 
-/// Add, list, label, drain and remove machines.
+/// Add, list, update, drain and remove machines.
 #[derive(Debug, Subcommand)]
-#[command(
-    visible_alias = "machines",
-    after_help = "\
+#[command(after_help = "\
 Examples:
   rialto machine add admin@192.0.2.7
   rialto machine ls
-  rialto machine drain m2"
-)]
+  rialto machine drain m2")]
 pub enum Machine {
     /// Install Rialto on a machine over SSH, and join it to the cluster.
     #[command(after_help = "\
 Examples:
   rialto machine add root@192.0.2.7
-  rialto machine add --package target/deb admin@m2.example.com
+  rialto machine add --package target/dist admin@m2.example.com
   rialto machine add -i ~/.ssh/cloud -p 2222 admin@192.0.2.7
 
-The machine needs Debian or Ubuntu with systemd, and the user must be root or have sudo. The command
-uses your `ssh` and its configuration, and is safe to repeat. It refuses a machine whose own cluster
-has other members or data.")]
+The machine needs systemd, and the user must be root or have sudo. A machine with dpkg and apt gets
+the Debian package, and any other gets the archive. The command uses your `ssh` and its
+configuration, and is safe to repeat. It refuses a machine whose own cluster has other members or
+data.")]
     Add(AddMachine),
     /// List machines with their state and free resources.
     #[command(
-        visible_alias = "list",
+        alias = "list",
         after_help = "\
 Example:
   rialto machine ls -o json
@@ -40,15 +38,35 @@ The CLOCK column appears if a machine's clock differs from the majority by a sec
 Removed machines are listed only with `-o json`, in the state `left`."
     )]
     Ls,
-    /// Set or remove the labels of a running machine.
-    #[command(after_help = "\
+    /// Show a machine's state, resources and labels.
+    #[command(after_help = "Example:\n  rialto machine inspect m2")]
+    Inspect {
+        /// Name or ID of the machine.
+        machine: String,
+    },
+    /// Change the labels of a running machine.
+    #[command(
+        group = clap::ArgGroup::new("changes").multiple(true).required(true).args(["label", "label_rm"]),
+        after_help = "\
 Examples:
-  rialto machine label m2 zone=a disk=ssd
-  rialto machine label m2 --rm disk
-  rialto machine label m2                    # print the labels
+  rialto machine update m2 --label zone=a --label disk=ssd
+  rialto machine update m2 --label-rm disk
 
 The labels survive restarts and override those in the machine's configuration. Global services
-follow the change at once. Other running tasks stay where they are.")]
+follow the change at once. Other running tasks stay where they are."
+    )]
+    Update {
+        /// Name or ID of the machine.
+        machine: String,
+        /// Set this label.
+        #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
+        label: Vec<(String, String)>,
+        /// Remove this label, or restore its configured value.
+        #[arg(long, value_name = "KEY")]
+        label_rm: Vec<String>,
+    },
+    /// Same as `rialto machine update`. Without changes, it prints the labels.
+    #[command(hide = true)]
     Label {
         /// Name or ID of the machine.
         machine: String,
@@ -129,7 +147,7 @@ one is down, that one is removed. With --force, a shared name is rejected.")]
         /// Name or ID of the machine.
         machine: String,
         /// Remove the machine even if it is up; it stops its tasks when it learns of the removal.
-        #[arg(long)]
+        #[arg(short, long)]
         force: bool,
         /// For a stolen key: ignore the machine's records after this sequence number.
         ///
@@ -169,10 +187,10 @@ pub struct AddMachine {
     /// The machine, as `ssh` accepts it.
     #[arg(value_name = "[USER@]HOST", value_parser = destination)]
     pub destination: String,
-    /// Debian package to install, or a directory with one for each architecture.
+    /// Debian package or archive to install, or a directory with those of a release.
     ///
     /// By default, a machine that has Rialto keeps its version. For any other, the command looks in the current
-    /// directory, target/deb and /var/cache/apt/archives.
+    /// directory, target/deb, target/dist and /var/cache/apt/archives.
     #[arg(long, value_name = "FILE|DIR", env = "RIALTO_PACKAGE")]
     pub package: Option<PathBuf>,
     /// Public key whose signature the machine accepts on the packages of `rialto upgrade`.
@@ -203,28 +221,46 @@ fn destination(text: &str) -> Result<String, String> {
 }
 
 fn label(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE; remove a label with --rm KEY")?;
+    let (key, value) =
+        text.split_once('=').ok_or("expected KEY=VALUE; `rialto machine update --label-rm KEY` removes a label")?;
     Ok((key.into(), value.into()))
 }
 
-/// Create, list and revoke the tokens that let machines join the cluster.
+/// Manage the tokens that let machines join the cluster.
 #[derive(Debug, Group)]
-#[command(after_help = "\
+#[command(
+    mut_args(|flag| flag.hide(true)),
+    after_help = "\
 Examples:
-  rialto invite                    # valid for one day and ten machines
-  rialto invite --ttl 1h --uses 1
-  rialto invite --reusable --ttl 30d
-  rialtod --join TOKEN             # on the new machine
+  rialto invite create
   rialto invite ls
-  rialto invite revoke 5c1e0a77b3d2")]
+  rialto invite rm 5c1e0a77b3d2"
+)]
 pub struct Invite {
     #[command(subcommand)]
     pub action: Option<InviteAction>,
+    // Without a subcommand, this is `invite create`.
+    #[command(flatten)]
+    pub invitation: Invitation,
+}
+
+impl Invite {
+    /// Whether options stand before the subcommand.
+    pub fn has_own_options(&self) -> bool {
+        let Invitation { ttl, uses, reusable } = self.invitation;
+        ttl != Duration::from_secs(24 * 3_600) || uses != INVITATION_USES || reusable
+    }
+}
+
+const INVITATION_USES: u32 = 10;
+
+#[derive(Debug, Group)]
+pub struct Invitation {
     /// Time until the token expires.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = human::duration)]
     pub ttl: Duration,
     /// Number of machines that may join with the token.
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = INVITATION_USES, value_parser = clap::value_parser!(u32).range(1..))]
     pub uses: u32,
     /// Admit any number of machines, through any member; the token survives the removal of machines.
     #[arg(long, conflicts_with = "uses")]
@@ -234,17 +270,30 @@ pub struct Invite {
 /// The subcommands of `rialto invite`.
 #[derive(Debug, Subcommand)]
 pub enum InviteAction {
-    /// List the open invitations of all members, without their tokens.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto invite ls -o json")]
-    Ls,
-    /// Revoke invitations; the machines that joined with them stay.
+    /// Create an invitation, and print its token.
     #[command(after_help = "\
 Examples:
-  rialto invite revoke 5c1e0a77b3d2
-  rialto invite revoke \"$TOKEN\"
+  rialto invite create                      # valid for one day and ten machines
+  rialto invite create --ttl 1h --uses 1
+  rialto invite create --reusable --ttl 30d
+
+On the new machine, run `rialtod --join TOKEN`.")]
+    Create(Invitation),
+    /// List the open invitations of all members, without their tokens.
+    #[command(alias = "list", after_help = "Example:\n  rialto invite ls -o json")]
+    Ls,
+    /// Revoke invitations; the machines that joined with them stay.
+    #[command(
+        name = "rm",
+        alias = "revoke",
+        after_help = "\
+Examples:
+  rialto invite rm 5c1e0a77b3d2
+  rialto invite rm \"$TOKEN\"
 
 A machine whose admission has not reached the connected peer, for example during a partition, is
-removed when the partition heals.")]
+removed when the partition heals."
+    )]
     Revoke {
         /// IDs from `rialto invite ls`, or tokens.
         #[arg(value_name = "ID|TOKEN", required = true)]

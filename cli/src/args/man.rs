@@ -4,16 +4,15 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use clap::{Command, CommandFactory};
+use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
-use super::Args;
 use super::help::{CHILD_EXIT, CHILD_EXIT_CODES, EXIT_CODES, VARIABLES};
 
 /// Writes `rialto.1`, `rialto-run.1` and the other pages into `dir`, which is created if necessary.
 pub fn write_man_pages(dir: &Path) -> io::Result<()> {
-    let mut root = Args::command();
+    let mut root = super::grammar();
     root.build();
     fs::create_dir_all(dir)?;
     write_page(dir, &root, root_sections())?;

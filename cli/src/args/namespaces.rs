@@ -13,17 +13,21 @@ use crate::{amounts, human};
 #[command(after_help = "\
 Examples:
   rialto namespace create shop --guaranteed cpus=12,memory=32g --limit cpus=40
-  rialto namespace set shop --allow image=host --ports 80,443,8000-8999
+  rialto namespace update shop --allow image=host --ports 80,443,8000-8999
   rialto namespace ls")]
 pub enum Namespace {
     /// Create a namespace.
     #[command(after_help = "Example:\n  rialto namespace create shop --guaranteed cpus=12,memory=32g --weight 2")]
     Create(NamespaceSettings),
     /// Change a namespace. Settings and amounts that you omit keep their values.
-    #[command(after_help = "Example:\n  rialto namespace set shop --limit cpus=40,gpus=none --hard")]
+    #[command(
+        name = "update",
+        alias = "set",
+        after_help = "Example:\n  rialto namespace update shop --limit cpus=40,gpus=none --hard"
+    )]
     Set(NamespaceSettings),
     /// List the namespaces that you have access to.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto namespace ls")]
+    #[command(alias = "list", after_help = "Example:\n  rialto namespace ls")]
     Ls,
     /// Show a namespace's quota and policy.
     #[command(after_help = "Example:\n  rialto namespace inspect shop")]
@@ -38,7 +42,7 @@ pub enum Namespace {
         name: String,
     },
     /// Remove empty namespaces, with their images, etcd keys and tokens.
-    #[command(visible_alias = "remove", after_help = "Example:\n  rialto namespace rm shop")]
+    #[command(alias = "remove", after_help = "Example:\n  rialto namespace rm shop")]
     Rm {
         /// Names of the namespaces.
         #[arg(required = true, value_name = "NAME")]
@@ -69,7 +73,7 @@ pub struct NamespaceSettings {
     #[arg(long, value_name = "PERMISSION", value_delimiter = ',')]
     pub allow: Vec<String>,
     /// Withdraw a permission.
-    #[arg(long, value_name = "PERMISSION", value_delimiter = ',')]
+    #[arg(long = "allow-rm", alias = "disallow", value_name = "PERMISSION", value_delimiter = ',')]
     pub disallow: Vec<String>,
     /// Ports that services may publish, or `none`; initially 1024-65535.
     #[arg(long, value_name = "PORT[-PORT],…", value_parser = ports)]
@@ -78,7 +82,7 @@ pub struct NamespaceSettings {
     #[arg(long, value_name = "DOMAIN", value_delimiter = ',')]
     pub domain: Vec<String>,
     /// Withdraw a domain, which stops its routes.
-    #[arg(long, value_name = "DOMAIN", value_delimiter = ',')]
+    #[arg(long = "domain-rm", alias = "remove-domain", value_name = "DOMAIN", value_delimiter = ',')]
     pub remove_domain: Vec<String>,
     /// Priorities that services may use; initially all.
     #[arg(long, value_name = "LOWEST..HIGHEST", value_parser = priorities, allow_hyphen_values = true)]
@@ -87,7 +91,7 @@ pub struct NamespaceSettings {
     #[arg(long, value_name = "NAME=AMOUNT,…", value_parser = amounts::parse)]
     pub default_limits: Vec<AmountChanges>,
     /// Longest grace period of a task that is preempted for another namespace; initially 30s.
-    #[arg(long, value_name = "DURATION", value_parser = human::duration)]
+    #[arg(long, value_name = "TIME", value_parser = human::duration)]
     pub reclaim_grace: Option<Duration>,
     /// Back up the volumes that name no target to S3, SFTP or a directory; `none` ends that.
     #[arg(long, value_name = "TARGET")]

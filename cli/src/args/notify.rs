@@ -8,13 +8,14 @@ use clap::{ArgGroup, Args as Group, Subcommand};
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
-  rialto notify add ops --cluster --webhook https://alerts.example.com/rialto
+  rialto notify create ops --cluster --webhook https://alerts.example.com/rialto
   rialto notify test ops")]
 pub enum Notify {
-    /// Add a target for the namespace's incidents, or for all.
+    /// Create a target for the namespace's incidents, or for all.
+    #[command(name = "create", alias = "add")]
     Add(Box<NotifyAdd>),
     /// List the targets and their open incidents.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto notify ls")]
+    #[command(alias = "list", after_help = "Example:\n  rialto notify ls")]
     Ls,
     /// Send a test message, and report whether it was accepted.
     #[command(after_help = "Example:\n  rialto notify test ops")]
@@ -26,7 +27,7 @@ pub enum Notify {
         cluster: bool,
     },
     /// Remove a target.
-    #[command(visible_alias = "remove", after_help = "Example:\n  rialto notify rm ops --cluster")]
+    #[command(alias = "remove", after_help = "Example:\n  rialto notify rm ops --cluster")]
     Rm {
         /// Name of the target.
         name: String,
@@ -42,9 +43,9 @@ pub enum Notify {
     group(ArgGroup::new("service").required(true).args(["webhook", "slack", "discord", "ntfy", "smtp", "heartbeat"])),
     after_help = "\
 Examples:
-  rialto notify add ops --cluster --webhook https://alerts.example.com/rialto
-  pass show slack-hook | rialto notify add chat --slack -
-  rialto notify add mail --smtp smtp://mail.example.com --from rialto@example.com --to ops@example.com -u rialto
+  rialto notify create ops --cluster --webhook https://alerts.example.com/rialto
+  pass show slack-hook | rialto notify create chat --slack -
+  rialto notify create mail --smtp smtp://mail.example.com --from rialto@example.com --to ops@example.com -u rialto
 
 A URL of `-` is read from stdin. URLs and passwords are stored encrypted, and are never shown again."
 )]
@@ -93,4 +94,7 @@ pub struct NotifyAdd {
     /// Also trust the certificate authorities in this PEM file.
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
+    /// Replace a target of this name.
+    #[arg(long)]
+    pub replace: bool,
 }

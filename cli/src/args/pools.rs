@@ -29,10 +29,22 @@ pub enum Pool {
     )]
     Create(PoolSettings),
     /// Change a pool. Settings that you omit keep their values, but an image replaces the whole provider.
-    #[command(after_help = "Examples:\n  rialto pool update workers --max 40\n  rialto pool update workers --pause")]
+    #[command(after_help = "Example:\n  rialto pool update workers --max 40")]
     Update(PoolSettings),
+    /// Stop creating and deleting machines.
+    #[command(after_help = "Example:\n  rialto pool pause workers")]
+    Pause {
+        /// Name of the pool.
+        name: String,
+    },
+    /// Let a paused pool create and delete machines again.
+    #[command(after_help = "Example:\n  rialto pool resume workers")]
+    Resume {
+        /// Name of the pool.
+        name: String,
+    },
     /// List the pools.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto pool ls")]
+    #[command(alias = "list", after_help = "Example:\n  rialto pool ls")]
     Ls,
     /// Show a pool, its machines and its problems.
     #[command(after_help = "Example:\n  rialto pool inspect workers")]
@@ -41,12 +53,12 @@ pub enum Pool {
         name: String,
     },
     /// Drain and delete a pool's machines, and then remove it. The command does not wait for that.
-    #[command(visible_alias = "remove", after_help = "Example:\n  rialto pool rm workers")]
+    #[command(alias = "remove", after_help = "Example:\n  rialto pool rm workers")]
     Rm {
         /// Name of the pool.
         name: String,
         /// Remove the pool at once and keep its machines.
-        #[arg(long)]
+        #[arg(short, long)]
         force: bool,
         /// Do not ask for confirmation.
         #[arg(short, long)]
@@ -96,11 +108,11 @@ pub struct PoolSettings {
     /// How long the provider may take to start, and to answer one request [default: 2m].
     #[arg(long, value_name = "TIME", value_parser = human::duration)]
     pub provider_timeout: Option<Duration>,
-    /// Stop creating and deleting machines.
-    #[arg(long)]
+    /// Same as `rialto pool pause`.
+    #[arg(long, hide = true)]
     pub pause: bool,
-    /// End a pause.
-    #[arg(long, conflicts_with = "pause")]
+    /// Same as `rialto pool resume`.
+    #[arg(long, hide = true, conflicts_with = "pause")]
     pub resume: bool,
     /// Give the provider a secret at `/run/secrets/NAME`.
     #[arg(long, value_name = "NAME", requires = "image")]

@@ -4,15 +4,14 @@ use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
-use clap::{Arg, ArgAction, Command, CommandFactory};
+use clap::{Arg, ArgAction, Command};
 
-use super::Args;
 use super::help::{CHILD_EXIT, CHILD_EXIT_CODES, EXIT_CODES, HEADINGS, VARIABLES};
 
 const REGENERATE: &str = "RIALTO_WRITE=1 cargo test --workspace --lib reference";
 
 fn page() -> String {
-    let mut root = Args::command();
+    let mut root = super::grammar();
     root.build();
     let commands = |names: &[&str]| -> Vec<&Command> {
         names.iter().map(|name| root.find_subcommand(name).expect("headings list only real commands")).collect()
@@ -57,8 +56,7 @@ fn table(header: &str, rows: &[(&str, &str)]) -> String {
 fn section(page: &mut String, command: &Command, parent: &str, level: usize) {
     let path = format!("{parent} {}", command.get_name());
     let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-    let aliases: String = command.get_visible_aliases().map(|alias| format!(" Alias: `{parent} {alias}`.")).collect();
-    let _ = writeln!(page, "\n{} {path}\n\n{about}.{aliases}", "#".repeat(level));
+    let _ = writeln!(page, "\n{} {path}\n\n{about}.", "#".repeat(level));
 
     let usage = command.clone().render_usage().to_string();
     let _ = writeln!(page, "\n```text\n{}\n```", usage.trim_start_matches("Usage: "));
@@ -116,7 +114,8 @@ fn description(command: &Command, argument: &Arg) -> String {
         add("Values:", argument.get_possible_values().iter().map(|value| value.get_name().into()).collect());
         add("Default:", argument.get_default_values().iter().map(|value| value.to_string_lossy().into()).collect());
     }
-    let conflicts = command.get_arg_conflicts_with(argument);
+    let mut conflicts = command.get_arg_conflicts_with(argument);
+    conflicts.retain(|other| !other.is_hide_set());
     let name = |other: &&Arg| other.get_long().map_or_else(|| other.to_string(), |long| format!("--{long}"));
     add("Conflicts with", conflicts.iter().map(name).collect());
     if !argument.is_positional() && matches!(argument.get_action(), ArgAction::Append) {

@@ -2,7 +2,7 @@
 
 use clap::{Args as Group, Subcommand};
 
-/// Show, pause, resume, promote or roll back a rolling update.
+/// Show, pause, resume or promote a rolling update.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -11,7 +11,8 @@ Examples:
   rialto rollout pause shop.web
   rialto rollout resume shop.web        # continue after a pause or a failure
   rialto rollout promote shop.web       # continue past the canaries (x-rialto.canary)
-  rialto rollout rollback shop.web      # return to the previous revision")]
+
+`rialto rollback APP.SERVICE` undoes a rollout.")]
 pub enum Rollout {
     /// Show the state of each service's latest rollout.
     #[command(after_help = "Example:\n  rialto rollout status shop")]
@@ -29,8 +30,8 @@ A paused rollout continues as before. A failed rollout continues and ignores fur
     /// Continue a rollout past its canaries.
     #[command(after_help = "Example:\n  rialto rollout promote shop.web")]
     Promote(RolloutTarget),
-    /// Return a service to its previous revision.
-    #[command(after_help = "Example:\n  rialto rollout rollback shop.web")]
+    /// Same as `rialto rollback APP.SERVICE`.
+    #[command(hide = true)]
     Rollback(RolloutTarget),
 }
 
@@ -55,17 +56,20 @@ pub struct RolloutStatus {
 #[command(after_help = "\
 Examples:
   rialto job ls
-  rialto job dispatch shop.report")]
+  rialto job run shop.report")]
 pub enum Job {
     /// List the scheduled services with their last result and next run.
-    #[command(visible_alias = "list", after_help = "Examples:\n  rialto job ls\n  rialto job ls shop -o json")]
+    #[command(alias = "list", after_help = "Examples:\n  rialto job ls\n  rialto job ls shop -o json")]
     Ls {
         /// Show only this app or service.
         #[arg(value_name = "APP[.SERVICE]")]
         name: Option<String>,
+        /// Show the scheduled services of every namespace that you have access to.
+        #[arg(short = 'A', long, conflicts_with = "name")]
+        all_namespaces: bool,
     },
     /// Run a batch or scheduled service once, now.
-    #[command(after_help = "Example:\n  rialto job dispatch shop.report")]
+    #[command(name = "run", alias = "dispatch", after_help = "Example:\n  rialto job run shop.report --wait")]
     Dispatch(Dispatch),
 }
 
@@ -74,4 +78,6 @@ pub struct Dispatch {
     /// Service to run.
     #[arg(value_name = "APP.SERVICE")]
     pub name: String,
+    #[command(flatten)]
+    pub waiting: super::Waiting,
 }

@@ -11,22 +11,27 @@ Examples:
   rialto route ls")]
 pub enum Route {
     /// List the routes with their certificates and their traffic in the last minute.
-    #[command(visible_alias = "list", after_help = "Examples:\n  rialto route ls\n  rialto route ls -A -o json")]
+    #[command(alias = "list", after_help = "Examples:\n  rialto route ls\n  rialto route ls -A -o json")]
     Ls {
         /// Show the routes of every namespace that you have access to.
         #[arg(short = 'A', long)]
         all_namespaces: bool,
     },
-    /// Show or change the cluster's settings for routes.
-    #[command(after_help = "Examples:\n  rialto route config\n  rialto route config --domain apps.example.com")]
-    Config(RouteConfig),
-    /// Enable, show or disable the ordering of certificates through ACME.
-    ///
-    /// Without options, it shows the setting and the challenges that the machines can answer.
-    #[command(after_help = "\
+    /// Show the cluster's settings for routes.
+    #[command(after_help = "Example:\n  rialto route status")]
+    Status,
+    /// Change the cluster's settings for routes. Settings that you omit keep their values.
+    #[command(alias = "config", after_help = "Example:\n  rialto route update --domain apps.example.com")]
+    Update(RouteConfig),
+    /// Order certificates from a public authority through ACME.
+    #[command(
+        args_conflicts_with_subcommands = true,
+        mut_args(|flag| flag.hide(true)),
+        after_help = "\
 Examples:
-  rialto route acme --directory letsencrypt --contact admin@example.com --agree-terms
-  rialto route acme --retry")]
+  rialto route acme enable --directory letsencrypt --contact admin@example.com --agree-terms
+  rialto route acme status"
+    )]
     Acme(Acme),
     /// Replace certificates from ACME now, each with a new key.
     ///
@@ -47,7 +52,7 @@ Examples:
     Root,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, Group)]
 pub struct RouteConfig {
     /// Cluster domain, below which `routes: [auto]` gets its name; `none` removes it.
     #[arg(long, value_name = "DOMAIN")]
@@ -63,8 +68,54 @@ pub struct RouteConfig {
     pub no_access_log: bool,
 }
 
-#[derive(Debug, Default, Group)]
+// The flags are the released spellings of the subcommands.
+#[derive(Debug, Group)]
 pub struct Acme {
+    #[command(subcommand)]
+    action: Option<AcmeAction>,
+    #[command(flatten)]
+    account: AcmeAccount,
+    /// Same as `rialto route acme retry`.
+    #[arg(long, conflicts_with_all = ["directory", "contact", "agree_terms", "root", "eab_key_id", "disable"])]
+    retry: bool,
+    /// Same as `rialto route acme disable`.
+    #[arg(long, conflicts_with_all = ["directory", "contact", "agree_terms", "root", "eab_key_id"])]
+    disable: bool,
+}
+
+impl Acme {
+    pub fn into_action(self) -> AcmeAction {
+        match self.action {
+            Some(action) => action,
+            None if self.disable => AcmeAction::Disable,
+            None if self.retry => AcmeAction::Retry,
+            None if self.account.directory.is_some() => AcmeAction::Enable(self.account),
+            None => AcmeAction::Status,
+        }
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum AcmeAction {
+    /// Order and renew the certificates of all routes with public names.
+    #[command(
+        mut_arg("directory", |directory| directory.required(true)),
+        after_help = "Example:\n  rialto route acme enable --directory letsencrypt --contact admin@example.com --agree-terms"
+    )]
+    Enable(AcmeAccount),
+    /// Show the authority, and the challenges that the machines can answer.
+    #[command(after_help = "Example:\n  rialto route acme status")]
+    Status,
+    /// Retry the failed orders now, as far as the rate limits allow.
+    #[command(after_help = "Example:\n  rialto route acme retry")]
+    Retry,
+    /// Stop ordering and renewing certificates, and delete the account's key.
+    #[command(after_help = "Example:\n  rialto route acme disable")]
+    Disable,
+}
+
+#[derive(Debug, Default, Group)]
+pub struct AcmeAccount {
     /// URL of the ACME directory, `letsencrypt`, `letsencrypt-staging` or `zerossl`.
     #[arg(long, value_name = "URL", requires = "contact")]
     pub directory: Option<String>,
@@ -75,7 +126,7 @@ pub struct Acme {
     #[arg(long, requires = "directory")]
     pub agree_terms: bool,
     /// File with the root certificate of a private directory's HTTPS server.
-    #[arg(long, value_name = "FILE", requires = "directory")]
+    #[arg(long = "ca", alias = "root", value_name = "FILE", requires = "directory")]
     pub root: Option<PathBuf>,
     /// Key ID for an authority that requires an external account binding.
     #[arg(long, value_name = "ID", requires_all = ["directory", "eab_key_stdin"])]
@@ -83,10 +134,4 @@ pub struct Acme {
     /// Read the HMAC key of the external account binding from stdin.
     #[arg(long, requires = "eab_key_id")]
     pub eab_key_stdin: bool,
-    /// Retry the failed orders now, as far as the rate limits allow.
-    #[arg(long, conflicts_with_all = ["directory", "contact", "agree_terms", "root", "eab_key_id", "disable"])]
-    pub retry: bool,
-    /// Stop ordering and renewing certificates, and delete the account's key.
-    #[arg(long, conflicts_with_all = ["directory", "contact", "agree_terms", "root", "eab_key_id"])]
-    pub disable: bool,
 }

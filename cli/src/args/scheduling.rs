@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{ArgAction, Args as Group};
+use clap::{ArgAction, Args as Group, Subcommand};
 
 /// Show each namespace's allocation, measured use, quota and share.
 #[derive(Debug, Group)]
@@ -36,7 +36,7 @@ pub struct Advise {
     /// Score the recommendation on recorded use.
     ///
     /// Each row of the file has a job's ID, `cpu` or `memory`, and the mean use in each five minutes as a percentage
-    /// of the job's reservation, separated by commas.
+    /// of the job's reservation. The file is CSV as spreadsheets save it, with commas, semicolons or tabs.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["app", "patch"])]
     pub trace: Option<PathBuf>,
 }
@@ -64,12 +64,12 @@ pub struct Explain {
     group = clap::ArgGroup::new("questions").multiple(true).required(true).args(["lose", "lose_site", "deploy", "add"]),
     after_help = "\
 Examples:
-  rialto foresee --lose m3                       # which tasks move or stay pending, and how soon
-  rialto foresee --lose m2 m3                    # lose both at once
-  rialto foresee --lose-site home                # lose all machines of a site
-  rialto foresee --deploy shop.yaml --lose m3    # whether the app fits and survives the loss
-  rialto foresee --deploy big.yaml --add 2 --like m1
-  rialto foresee --lose m3 -o json
+  rialto simulate --lose m3                       # which tasks move or stay pending, and how soon
+  rialto simulate --lose m2 m3                    # lose both at once
+  rialto simulate --lose-site home                # lose all machines of a site
+  rialto simulate --deploy shop.yaml --lose m3    # whether the app fits and survives the loss
+  rialto simulate --deploy big.yaml --add 2 --like m1
+  rialto simulate --lose m3 -o json
 
 The command copies the ledger and runs the scheduler of every machine in a local simulation. It
 does not change the cluster. At one simulated moment, new machines join, then apps are deployed,
@@ -103,16 +103,44 @@ pub struct Foresee {
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto forecast            # the answer that `rialto status` shows too
-  rialto forecast -o json
-  rialto forecast off        # stop the checks in the whole cluster
+  rialto forecast status     # the answer that rialto status shows too
+  rialto forecast disable
 
 One peer simulates each loss after the cluster has changed. A cluster administrator sees all
 namespaces, and other users see their own.")]
 pub struct Forecast {
-    /// Set when the checks run: at any size, never, or up to 50 machines, which is the default.
-    #[arg(value_name = "MODE", value_parser = ["on", "off", "auto"])]
-    pub mode: Option<String>,
+    #[command(subcommand)]
+    action: Option<ForecastAction>,
+    /// The released spelling of the subcommands.
+    #[arg(hide = true, value_name = "MODE", value_parser = ["on", "off", "auto"])]
+    mode: Option<String>,
+}
+
+impl Forecast {
+    pub fn into_action(self) -> ForecastAction {
+        self.action.unwrap_or(match self.mode.as_deref() {
+            None => ForecastAction::Status,
+            Some("off") => ForecastAction::Disable,
+            Some(mode) => ForecastAction::Enable { auto: mode == "auto" },
+        })
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ForecastAction {
+    /// Show the result of the latest checks.
+    #[command(after_help = "Example:\n  rialto forecast status -o json")]
+    Status,
+    /// Run the checks in a cluster of any size.
+    #[command(after_help = "Examples:\n  rialto forecast enable\n  rialto forecast enable --auto")]
+    Enable {
+        /// Run them only while the cluster has up to 50 machines; this is the initial setting.
+        #[arg(long)]
+        auto: bool,
+    },
+    /// Stop the checks in the whole cluster.
+    #[command(after_help = "Example:\n  rialto forecast disable")]
+    Disable,
 }
 
 /// Move tasks to even out load or to free whole GPUs.

@@ -12,13 +12,16 @@ use crate::human;
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
-  rialto sso add corp --issuer https://id.example.org --client-id rialto
-  rialto sso rule add corp --group developers --namespace shop --role deployer
+  rialto sso create corp --issuer https://id.example.org --client-id rialto
+  rialto sso rule create corp --group developers --namespace shop --role deployer
   rialto sso ls")]
 pub enum Sso {
+    Create(AddProvider),
+    /// Same as `rialto sso create`.
+    #[command(hide = true, mut_arg("replace", |flag| flag.short('f').long("force")))]
     Add(AddProvider),
     /// List the identity providers.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto sso ls")]
+    #[command(alias = "list", after_help = "Example:\n  rialto sso ls")]
     Ls,
     /// Remove a provider and its rules, and revoke its tokens.
     #[command(after_help = "Example:\n  rialto sso rm corp")]
@@ -33,12 +36,12 @@ pub enum Sso {
     Rule(SsoRule),
 }
 
-/// Add an identity provider.
+/// Register an identity provider.
 #[derive(Debug, Group)]
 #[command(group(ArgGroup::new("users").required(true).args(["client_id", "audience"])), after_help = "\
 Examples:
-  rialto sso add corp --issuer https://id.example.org --client-id rialto --client-secret-stdin <secret
-  rialto sso add github --issuer https://token.actions.githubusercontent.com --audience rialto.example.org
+  rialto sso create corp --issuer https://id.example.org --client-id rialto --client-secret-stdin <secret
+  rialto sso create github --issuer https://token.actions.githubusercontent.com --audience rialto.example.org
 
 At a provider for people, register the redirect URIs http://127.0.0.1:7419/callback and
 https://HOST:PORT/ui/callback, for each address of the dashboard. Nobody has access until you add a rule.")]
@@ -67,23 +70,24 @@ pub struct AddProvider {
     #[arg(long, value_name = "TEXT")]
     pub audience: Option<String>,
     /// PEM file with a private authority for the provider's certificate.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "ca", alias = "root", value_name = "FILE")]
     pub root: Option<PathBuf>,
     /// Lifetime of the resulting tokens, at most 24h [default: 8h for people, 1h for CI jobs].
     #[arg(long, value_name = "TIME", value_parser = human::duration)]
     pub ttl: Option<Duration>,
     /// Replace the settings of a provider with this name. It keeps its rules, and its secret unless you give one.
-    #[arg(short, long)]
-    pub force: bool,
+    #[arg(long)]
+    pub replace: bool,
 }
 
 /// Manage the rules that give roles to a provider's users.
 #[derive(Debug, Subcommand)]
-#[command(after_help = "Examples:\n  rialto sso rule add corp --group ops --cluster-admin\n  rialto sso rule ls")]
+#[command(after_help = "Examples:\n  rialto sso rule create corp --group ops --cluster-admin\n  rialto sso rule ls")]
 pub enum SsoRule {
+    #[command(name = "create", alias = "add")]
     Add(AddRule),
     /// List the rules of all providers.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto sso rule ls")]
+    #[command(alias = "list", after_help = "Example:\n  rialto sso rule ls")]
     Ls,
     /// Remove a rule, and revoke the tokens that it may have given.
     #[command(after_help = "Example:\n  rialto sso rule rm 5c1e0a77b3d2")]
@@ -100,9 +104,9 @@ pub enum SsoRule {
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto sso rule add corp --group developers --namespace shop,blog --role deployer
-  rialto sso rule add google --claim hd=example.org --namespace shop --role viewer
-  rialto sso rule add github --claim repository=acme/shop --claim ref=refs/heads/main --role deployer")]
+  rialto sso rule create corp --group developers --namespace shop,blog --role deployer
+  rialto sso rule create google --claim hd=example.org --namespace shop --role viewer
+  rialto sso rule create github --claim repository=acme/shop --claim ref=refs/heads/main --role deployer")]
 pub struct AddRule {
     /// Name of the provider.
     pub provider: String,
@@ -132,9 +136,9 @@ fn claim(text: &str) -> Result<(String, String), String> {
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto context login prod --api https://10.0.0.1:7443 --ca-cert root.pem    # creates the context
+  rialto context login prod --api https://10.0.0.1:7443 --api-ca root.pem    # creates the context
   rialto context login                                                        # renews its token
-  rialto context login ci --api https://10.0.0.1:7443 --ca-cert root.pem --identity-token - <jwt
+  rialto context login ci --api https://10.0.0.1:7443 --api-ca root.pem --identity-token - <jwt
 
 Without a browser on this machine, open the printed link elsewhere. Then paste the address of the
 page that fails to load.")]

@@ -11,12 +11,14 @@ use crate::human;
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
-  rialto source add shop --repo https://git.example.com/shop.git --branch main --path deploy/
+  rialto source create shop --repo https://git.example.com/shop.git --branch main --path deploy/
   rialto source ls")]
 pub enum Source {
     /// Deploy a branch as an app, now and after every commit.
     #[command(
-        after_help = "Example:\n  rialto source add shop --repo https://git.example.com/shop.git --path deploy/",
+        name = "create",
+        alias = "add",
+        after_help = "Example:\n  rialto source create shop --repo https://git.example.com/shop.git --path deploy/",
         mut_arg("repo", |repo| repo.required(true))
     )]
     Add(SourceSettings),
@@ -24,8 +26,12 @@ pub enum Source {
     #[command(after_help = "Example:\n  rialto source update shop --branch stable")]
     Update(SourceSettings),
     /// List the sources.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto source ls")]
-    Ls,
+    #[command(alias = "list", after_help = "Example:\n  rialto source ls")]
+    Ls {
+        /// Show the sources of every namespace that you have access to.
+        #[arg(short = 'A', long)]
+        all_namespaces: bool,
+    },
     /// Show a source with its commit, error, drift and webhook.
     #[command(after_help = "Example:\n  rialto source inspect shop")]
     Inspect {
@@ -55,7 +61,7 @@ pub enum Source {
         wait: SourceWait,
     },
     /// Remove a source. Its app keeps running.
-    #[command(visible_alias = "remove", after_help = "Example:\n  rialto source rm shop")]
+    #[command(alias = "remove", after_help = "Example:\n  rialto source rm shop")]
     Rm {
         /// Name of the source.
         name: String,
@@ -113,7 +119,7 @@ pub struct SourceSettings {
     #[arg(long, value_name = "FILE", value_parser = path_or_empty)]
     pub known_hosts: Option<PathBuf>,
     /// Trust the certificates in this PEM file for the repository [default: the machine's].
-    #[arg(long, value_name = "FILE", value_parser = path_or_empty)]
+    #[arg(long = "ca", alias = "repo-ca", value_name = "FILE", value_parser = path_or_empty)]
     pub repo_ca: Option<PathBuf>,
     #[command(flatten)]
     pub wait: SourceWait,

@@ -3,7 +3,7 @@
 use super::*;
 use clap::CommandFactory;
 
-fn read(line: &str) -> Result<Args, clap::Error> {
+pub(super) fn read(line: &str) -> Result<Args, clap::Error> {
     parse_words("1", &std::iter::once("rialto").chain(line.split_whitespace()).map(Into::into).collect::<Vec<_>>())
 }
 
@@ -104,8 +104,6 @@ fn invalid_arguments_are_rejected() {
         "run ../x",
         "logs",
         "logs --tail x a",
-        "stop",
-        "restart",
         "wait",
         "wait a --until never",
         "plan --yes",
@@ -152,7 +150,6 @@ fn app_commands_suggest_the_equivalent_for_a_service() {
     for (line, hint) in [
         ("rm shop.web", "`rialto stop shop.web`"),
         ("down shop.web", "`rialto stop shop.web`"),
-        ("rollback shop.web --to 5f3a", "`rialto rollout rollback shop.web`"),
         ("history shop.web.1", "`rialto events shop.web.1`"),
     ] {
         let message = read(line).unwrap_err().to_string();
@@ -177,6 +174,8 @@ fn an_invalid_run_command_is_recognized() {
     assert!(means("-o json --api=http://run:1 run"));
     assert!(means("--socket run run"));
     assert!(means("--namespace shop run"));
+    assert!(means("locks -o json run"));
+    assert!(!means("locks ls"));
     assert!(!means("ps run"));
     assert!(!means("--socket run"));
     assert!(!means(""));
@@ -185,7 +184,7 @@ fn an_invalid_run_command_is_recognized() {
 #[test]
 fn every_command_has_examples() {
     fn check(command: &clap::Command) {
-        for subcommand in command.get_subcommands() {
+        for subcommand in command.get_subcommands().filter(|one| !one.is_hide_set()) {
             let help = subcommand.get_after_help().map(ToString::to_string).unwrap_or_default();
             assert!(help.contains("Example"), "{}", subcommand.get_name());
             check(subcommand);

@@ -13,26 +13,27 @@ use crate::human;
 Examples:
   rialto token create --user ada --namespace shop --role deployer
   rialto token ls
-  rialto token revoke 5c1e0a77b3d2")]
+  rialto token rm 5c1e0a77b3d2")]
 pub enum Token {
     Create(TokenCreate),
     /// List the tokens that you manage, without their text.
-    #[command(
-        visible_alias = "list",
-        after_help = "Examples:\n  rialto token ls\n  rialto token ls --namespace shop -a"
-    )]
+    #[command(alias = "list", after_help = "Examples:\n  rialto token ls\n  rialto token ls --namespace shop -a")]
     Ls {
         /// Include revoked and recently expired tokens.
         #[arg(short, long)]
         all: bool,
     },
     /// Revoke tokens, and all tokens that were created with them.
-    #[command(after_help = "\
+    #[command(
+        name = "rm",
+        alias = "revoke",
+        after_help = "\
 Examples:
-  rialto token revoke 5c1e0a77b3d2
-  rialto token revoke \"$TOKEN\"
+  rialto token rm 5c1e0a77b3d2
+  rialto token rm \"$TOKEN\"
 
-Each peer refuses the token, and ends its open streams and sessions, when the revocation reaches it.")]
+Each peer refuses the token, and ends its open streams and sessions, when the revocation reaches it."
+    )]
     Revoke {
         /// IDs from `rialto token ls`, or tokens.
         #[arg(value_name = "ID|TOKEN", required = true)]
@@ -67,7 +68,7 @@ pub struct TokenCreate {
     /// Time until the token expires.
     #[arg(long, value_name = "TIME", default_value = "30d", value_parser = human::duration)]
     pub ttl: Duration,
-    /// Print a connect string for `rialto context add` instead of only the token.
+    /// Print a connect string for `rialto context create` instead of only the token.
     #[arg(long)]
     pub connect_string: bool,
 }

@@ -40,6 +40,9 @@ pub struct Upgrade {
     /// Start the upgrade and do not wait for it.
     #[arg(short, long)]
     pub detach: bool,
+    /// Maximum time to wait; the upgrade continues afterwards [default: no limit].
+    #[arg(long, value_name = "TIME", value_parser = human::duration)]
+    pub timeout: Option<Duration>,
 }
 
 /// The subcommands of `rialto upgrade`.
@@ -51,6 +54,9 @@ pub enum UpgradeAction {
         /// Wait until it has ended, and fail unless it is complete.
         #[arg(long)]
         wait: bool,
+        /// Maximum time for `--wait` [default: no limit].
+        #[arg(long, value_name = "TIME", value_parser = human::duration, requires = "wait")]
+        timeout: Option<Duration>,
     },
     /// Cancel the upgrade, or dismiss one that has stopped. Upgraded machines keep the new version.
     #[command(after_help = "Example:\n  rialto upgrade cancel")]

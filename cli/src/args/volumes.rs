@@ -1,23 +1,33 @@
 //! Arguments of `rialto volume` and `rialto secret`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args as Group, Subcommand};
+
+use crate::human;
 
 /// Manage named volumes.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
   rialto volume ls
-  rialto volume backup shop/pgdata > pgdata.tar
+  rialto volume export shop/pgdata > pgdata.tar
   rialto volume restore shop/pgdata pgdata.tar    # also if its machine is lost
 
 The tasks that use a volume run on its machine. A volume with `copies` is mirrored on other
 machines. An app's own volume is named `APP/NAME`; a volume that apps share is named `NAME`.")]
 pub enum Volume {
     /// List volumes and their machines.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto volume ls -o json")]
-    Ls,
+    #[command(alias = "list", after_help = "Example:\n  rialto volume ls -o json")]
+    Ls {
+        /// Show the volumes of every namespace that you have access to.
+        #[arg(short = 'A', long)]
+        all_namespaces: bool,
+        /// List the current moves and those of the last hour instead.
+        #[arg(long, conflicts_with = "all_namespaces")]
+        moves: bool,
+    },
     /// Show a volume's services, size and location.
     #[command(after_help = "Example:\n  rialto volume inspect shop/pgdata")]
     Inspect(OneVolume),
@@ -33,7 +43,7 @@ pub enum Volume {
     },
     /// Delete unused volumes and their data.
     #[command(
-        visible_alias = "remove",
+        alias = "remove",
         after_help = "\
 Examples:
   rialto volume rm shop/pgdata
@@ -59,16 +69,22 @@ Examples:
     /// Move a volume and its tasks to another machine.
     #[command(after_help = "\
 Examples:
-  rialto volume move shop/pgdata --to m3
+  rialto volume move shop/pgdata --machine m3
   rialto volume move shop/pgdata --detach    # to the best machine, in the background
-  rialto volume move shop/pgdata --cancel
 
 The data is copied while the tasks run. They then stop within their disruption budgets, the last
 changes are sent and verified, and they start on the target. Their other volumes move too. The
 move continues if this command is interrupted.")]
     Move(MoveVolume),
-    /// List the current moves, and those of the last hour.
-    #[command(after_help = "Example:\n  rialto volume moves")]
+    /// Cancel the move of a volume. It stays on its machine.
+    #[command(after_help = "Example:\n  rialto volume cancel shop/pgdata")]
+    Cancel {
+        /// Name or ID of the volume.
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Same as `rialto volume ls --moves`.
+    #[command(hide = true)]
     Moves,
     /// Make another copy of a mirrored volume its primary.
     #[command(after_help = "\
@@ -88,6 +104,9 @@ sync and the lock group has a quorum.")]
         /// Return once the scrub has started.
         #[arg(short, long)]
         detach: bool,
+        /// Maximum time to wait; the scrub continues afterwards [default: no limit].
+        #[arg(long, value_name = "TIME", value_parser = human::duration)]
+        timeout: Option<Duration>,
     },
     /// Abandon a volume whose machine is down or whose data is missing.
     #[command(after_help = "\
@@ -105,15 +124,23 @@ continue from a backup, use `rialto volume restore` instead.")]
         #[arg(short, long)]
         yes: bool,
     },
-    /// Write the contents of a volume to a tar archive, or with `--now` to its backup target.
+    /// Write the contents of a volume to a tar archive.
     #[command(after_help = "\
 Examples:
-  rialto volume backup shop/pgdata pgdata.tar
-  rialto volume backup shop/pgdata | zstd > pgdata.tar.zst
-  rialto volume backup shop/pgdata --now    # to the target in x-rialto.backup
+  rialto volume export shop/pgdata pgdata.tar
+  rialto volume export shop/pgdata | zstd > pgdata.tar.zst
 
-The archive is not a snapshot: files that a task writes during the backup may be incomplete. Scale
-the service to 0 first, or use the program's own backup tool.")]
+The archive is not a snapshot: files that a task writes during the export may be incomplete. Stop
+the service first. `rialto backups create --volume` takes a consistent backup while it runs.")]
+    Export {
+        #[command(flatten)]
+        volume: OneVolume,
+        /// Archive to write, or `-` for stdout.
+        #[arg(value_name = "FILE|-", default_value = "-")]
+        file: PathBuf,
+    },
+    /// Same as `rialto volume export`, or with `--now` as `rialto backups create --volume`.
+    #[command(hide = true)]
     Backup {
         #[command(flatten)]
         volume: OneVolume,
@@ -124,12 +151,8 @@ the service to 0 first, or use the program's own backup tool.")]
         #[arg(long, conflicts_with_all = ["file", "machine"])]
         now: bool,
     },
-    /// List the backups in a volume's repository.
-    #[command(after_help = "\
-Example:
-  rialto volume backups shop/pgdata
-
-This also works while the volume's machine is down, and after the volume was deleted.")]
+    /// Same as `rialto backups ls --volume`.
+    #[command(hide = true)]
     Backups {
         /// Name of the volume.
         #[arg(value_name = "NAME")]
@@ -144,19 +167,12 @@ Examples:
         /// Name of the volume.
         #[arg(value_name = "NAME")]
         name: String,
-        /// ID of the backup, from `rialto volume backups`.
+        /// ID of the backup, from `rialto backups ls --volume`.
         #[arg(long, value_name = "ID", default_value = "latest")]
         from: String,
     },
-    /// Take a snapshot of a volume, or delete one.
-    #[command(after_help = "\
-Examples:
-  rialto volume snapshot shop/pgdata
-  rialto volume snapshot shop/pgdata --delete snap-1f0c9a2e
-
-The snapshot shows the volume at one moment, also while a database writes to it. It stays until you
-delete it. That of a plain volume needs as much space as the volume, and pauses its tasks for up to
-5 seconds. The command prints the snapshot's ID.")]
+    /// Same as `rialto snapshot create`, or with `--delete` as `rialto snapshot rm`.
+    #[command(hide = true)]
     Snapshot {
         /// Name or ID of the volume.
         #[arg(value_name = "NAME")]
@@ -165,8 +181,8 @@ delete it. That of a plain volume needs as much space as the volume, and pauses 
         #[arg(long, value_name = "ID")]
         delete: Vec<String>,
     },
-    /// List the snapshots of a volume.
-    #[command(after_help = "Example:\n  rialto volume snapshots shop/pgdata")]
+    /// Same as `rialto snapshot ls`.
+    #[command(hide = true)]
     Snapshots {
         /// Name or ID of the volume.
         #[arg(value_name = "NAME")]
@@ -218,13 +234,16 @@ pub struct MoveVolume {
     #[arg(value_name = "NAME")]
     pub name: String,
     /// Machine that gets the volume [default: the best one for its tasks].
-    #[arg(long, value_name = "MACHINE")]
+    #[arg(long = "machine", alias = "to", value_name = "MACHINE")]
     pub to: Option<String>,
     /// Return once the move has started.
     #[arg(short, long)]
     pub detach: bool,
-    /// Cancel the volume's move.
-    #[arg(long, conflicts_with_all = ["to", "detach"])]
+    /// Maximum time to wait; the move continues afterwards [default: no limit].
+    #[arg(long, value_name = "TIME", value_parser = human::duration)]
+    pub timeout: Option<Duration>,
+    /// Same as `rialto volume cancel`.
+    #[arg(long, hide = true, conflicts_with_all = ["to", "detach"])]
     pub cancel: bool,
 }
 
@@ -260,8 +279,8 @@ pub struct OneVolume {
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
-  rialto secret set shop/db-password < password.txt
-  pwgen 32 1 | tr -d '\\n' | rialto secret set mail-token
+  rialto secret create shop/db-password < password.txt
+  pwgen 32 1 | tr -d '\\n' | rialto secret create mail-token
   rialto secret ls
 
 An app's own secret is named `APP/NAME`; a secret that apps share (`external: true`) is named
@@ -269,24 +288,30 @@ An app's own secret is named `APP/NAME`; a secret that apps share (`external: tr
 that uses it. Running tasks keep the value that they started with until the next `rialto deploy`
 of their app, which restarts them.")]
 pub enum Secret {
-    /// Set a secret to the exact bytes of a file or stdin.
+    /// Store the exact bytes of a file or of stdin as a secret.
     #[command(after_help = "\
 Examples:
-  rialto secret set shop/db-password password.txt
-  printf %s \"$TOKEN\" | rialto secret set mail-token")]
-    Set {
-        /// Name of the secret.
-        #[arg(value_name = "NAME")]
-        name: String,
-        /// File to read, or `-` for stdin.
-        #[arg(value_name = "FILE|-", default_value = "-")]
-        file: PathBuf,
+  rialto secret create shop/db-password password.txt
+  printf %s \"$TOKEN\" | rialto secret create mail-token --replace")]
+    Create {
+        #[command(flatten)]
+        value: SecretValue,
+        /// Replace the value of a secret with this name. The old value is lost.
+        #[arg(long)]
+        replace: bool,
     },
+    /// Same as `rialto secret create --replace`.
+    #[command(hide = true)]
+    Set(SecretValue),
     /// List secrets without their values.
-    #[command(visible_alias = "list", after_help = "Example:\n  rialto secret ls -o json")]
-    Ls,
+    #[command(alias = "list", after_help = "Example:\n  rialto secret ls -o json")]
+    Ls {
+        /// Show the secrets of every namespace that you have access to.
+        #[arg(short = 'A', long)]
+        all_namespaces: bool,
+    },
     /// Remove secrets; running tasks keep their copies.
-    #[command(visible_alias = "remove", after_help = "Example:\n  rialto secret rm shop/db-password")]
+    #[command(alias = "remove", after_help = "Example:\n  rialto secret rm shop/db-password")]
     Rm {
         /// Names of the secrets.
         #[arg(value_name = "NAME", required = true)]
@@ -295,4 +320,14 @@ Examples:
         #[arg(short, long)]
         yes: bool,
     },
+}
+
+#[derive(Debug, Group)]
+pub struct SecretValue {
+    /// Name of the secret.
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    /// File to read, or `-` for stdin.
+    #[arg(value_name = "FILE|-", default_value = "-")]
+    pub file: PathBuf,
 }

@@ -1,4 +1,4 @@
-//! `rialto backups create --app`, `backups`, `restore` and `drill`.
+//! The backups of a whole app, `rialto app restore` and `rialto app drill`.
 
 use rialto_client::{Client, Error, Lines};
 use rialto_protocol::api::{DrillStatus, listed};
@@ -42,7 +42,7 @@ pub async fn list(client: &Client, out: Output, app: &str, place: args::BackupPl
         };
         let age = human::age(&backup.taken_at, answer.as_of).unwrap_or_default();
         let revision = history::short(&backup.revision).into();
-        vec![backup.id.clone(), backup.taken_at.clone(), age, revision, backup.volumes.join(", "), note]
+        vec![backup.id.clone(), human::time(&backup.taken_at), age, revision, backup.volumes.join(", "), note]
     };
     let header = ["ID", "TAKEN", "AGE", "REVISION", "VOLUMES", "NOTE"];
     out.data(backups, || table::table(&header, &["NOTE"], &backups.iter().map(row).collect::<Vec<_>>()))
@@ -101,10 +101,10 @@ pub async fn drill(client: &Client, out: Output, drill: Drill) -> Result<(), Fai
     out.data(&json!({ "app": app, "took_ms": took_ms }), String::new)
 }
 
-/// The age, the duration and the state of an app's drills, such as `restored 3h ago, in 41s (running on m2)`.
+/// The time and the duration of an app's last drill that passed, and the state of its drills.
 pub fn summary(drill: &DrillStatus) -> String {
-    let last = match drill.age_ms.zip(drill.took_ms) {
-        Some((age_ms, took_ms)) => format!("restored {} ago, in {}", human::seconds(age_ms / 1_000), took(took_ms)),
+    let last = match drill.restored_at.as_deref().zip(drill.took_ms) {
+        Some((at, took_ms)) => format!("restored at {}, in {}", human::time(at), took(took_ms)),
         None => "not restored yet".into(),
     };
     match drill {
@@ -163,8 +163,9 @@ mod tests {
         let mut drill = DrillStatus::default();
         assert_eq!(summary(&drill), "not restored yet (waits for the backups of its volumes)");
         (drill.age_ms, drill.took_ms) = (Some(3 * 3_600_000), Some(40_200));
-        assert_eq!(summary(&drill), "restored 3h ago, in 41s");
+        drill.restored_at = Some("2026-01-01T00:00:00.250Z".into());
+        assert_eq!(summary(&drill), "restored at 2026-01-01T00:00:00Z, in 41s");
         drill.error = Some("damaged".into());
-        assert_eq!(summary(&drill), "restored 3h ago, in 41s (the latest drill failed)");
+        assert_eq!(summary(&drill), "restored at 2026-01-01T00:00:00Z, in 41s (the latest drill failed)");
     }
 }

@@ -69,7 +69,6 @@ fn rows(entries: &[AuditEntry]) -> String {
     if entries.is_empty() {
         return String::new();
     }
-    let time = |at: &str| at.get(..19).unwrap_or(at).replace('T', " ");
     let cells = |entry: &AuditEntry| {
         let AuditEntry { user, address, machine, namespace, action, target, detail, .. } = entry.clone();
         let result = match (entry.result, entry.status) {
@@ -78,11 +77,10 @@ fn rows(entries: &[AuditEntry]) -> String {
             }
             (result, _) => result.word().into(),
         };
-        let began = time(&entry.at);
+        let began = human::time(&entry.at);
         let count = (entry.count > 1).then(|| format!("{} times", entry.count));
-        let until = entry.until.as_deref().map(time).filter(|until| *until != began);
-        let until =
-            until.map(|until| format!("until {}", until.strip_prefix(began.get(..11).unwrap_or("")).unwrap_or(&until)));
+        let until = entry.until.as_deref().map(human::time).filter(|until| *until != began);
+        let until = until.map(|until| format!("until {until}"));
         let details: Vec<String> =
             [Some(detail), count, until].into_iter().flatten().filter(|text| !text.is_empty()).collect();
         let [user, namespace] = [user, namespace].map(|name| name.unwrap_or_else(|| "-".into()));

@@ -1,15 +1,16 @@
-//! `rialto backups`: schedules the backup of the cluster, shows its state and runs it at once.
+//! `rialto backups`: schedules, takes and lists the backups of the cluster, and passes on those of apps and volumes.
 
 use std::time::Duration;
 
 use rialto_client::{Client, Error};
-use rialto_protocol::api::{BackupScheduleBody, ClusterBackupStatus, Envelope, ErrorCode};
+use rialto_protocol::api::{BackupScheduleBody, ClusterBackupStatus, Envelope, ErrorCode, VolumeBackupRow};
 use rialto_protocol::model::cluster_backup::ClusterBackupPolicy;
 use tokio::time::{Instant, sleep};
 
 use super::backup::passphrase;
-use crate::args::{Backups, EnableBackups};
-use crate::exit::{Exit, Failure};
+use super::{app_backups, volume_backups};
+use crate::args::{Backups, BackupsOf, EnableBackups};
+use crate::exit::{Exit, Failure, is_unknown_route};
 use crate::output::{Output, one_line, report};
 use crate::{human, table};
 
@@ -21,7 +22,19 @@ pub async fn backups(client: &Client, out: Output, command: Backups) -> Result<(
     let answer = match command {
         Backups::Enable(options) => enable(client, options).await?,
         Backups::Status => client.backup_schedule().await.map_err(refusal)?,
-        Backups::Now => back_up(client).await?,
+        Backups::Create(BackupsOf { app: Some(app), .. }) => return app_backups::back_up(client, out, &app).await,
+        Backups::Create(BackupsOf { volume: Some(name), .. }) => {
+            return volume_backups::back_up(client, out, &name).await;
+        }
+        Backups::Create(_) => back_up(client).await?,
+        Backups::Ls { of: BackupsOf { app: Some(app), .. }, place } => {
+            return app_backups::list(client, out, &app, place).await;
+        }
+        Backups::Ls { of: BackupsOf { volume: Some(name), .. }, .. } => {
+            return volume_backups::list(client, out, &name).await;
+        }
+        Backups::Ls { .. } => return list(client, out).await,
+        Backups::Export(options) => return super::backup::backup(client, out, options).await,
         Backups::Disable => {
             let answer = client.unschedule_backups().await.map_err(refusal)?;
             report("ended the scheduled backups; those at the target stay");
@@ -57,6 +70,34 @@ async fn enable(client: &Client, options: EnableBackups) -> Result<Envelope<Clus
         sleep(POLL_INTERVAL).await;
     }
     back_up(client).await
+}
+
+async fn list(client: &Client, out: Output) -> Result<(), Failure> {
+    let stored = match client.stored_backups().await {
+        Err(error) if is_unknown_route(&error) => {
+            let failure = Failure::new(Exit::Refused, "a peer's version cannot list the cluster's backups");
+            return Err(failure.hint("upgrade rialtod on all machines"));
+        }
+        answer => answer?.data,
+    };
+    stored.warning.iter().for_each(|warning| report(format!("warning: {}", one_line(warning))));
+    let repository = one_line(&stored.repository);
+    if stored.backups.is_empty() {
+        report(format!("no backups in {repository} yet; take one with `rialto backups create`"));
+        return out.data(&stored.backups, String::new);
+    }
+    report(format!("repository {repository}"));
+    let cells = |backup: &VolumeBackupRow| {
+        let note = match backup {
+            _ if backup.of_other_cluster => "of another cluster",
+            _ if backup.requested => "requested",
+            _ => "",
+        };
+        let size = backup.bytes.map(human::bytes).unwrap_or_default();
+        vec![backup.id.clone(), human::time(&backup.taken_at), size, note.into()]
+    };
+    let rows: Vec<Vec<String>> = stored.backups.iter().map(cells).collect();
+    out.data(&stored.backups, || table::table(&["ID", "TAKEN", "SIZE", "NOTE"], &["SIZE", "NOTE"], &rows))
 }
 
 /// The peer stores a target without its final slash.
@@ -103,7 +144,7 @@ fn refusal(error: Error) -> Failure {
 /// The age of the last backup, and its target.
 pub fn summary(status: &ClusterBackupStatus) -> String {
     let age =
-        status.last.as_ref().map_or("none yet".into(), |last| format!("{} ago", human::seconds(last.age_seconds)));
+        status.last.as_ref().map_or("none yet".into(), |last| format!("{} old", human::seconds(last.age_seconds)));
     format!("{age}, to {}", status.policy.as_ref().map_or("no target", |policy| &policy.to))
 }
 
@@ -114,10 +155,10 @@ fn shown(status: &ClusterBackupStatus) -> String {
         Some(policy) => {
             let last = status.last.as_ref().map_or("none".into(), |last| {
                 let (age, size) = (human::seconds(last.age_seconds), human::bytes(last.bytes));
-                format!("{}, {age} ago on {} ({size})", last.id, last.machine)
+                format!("{}, {age} old, taken on {} ({size})", last.id, last.machine)
             });
             let next = status.running_on.as_ref().map(|machine| format!("running on {machine}"));
-            let next = next.or(status.next_at.clone()).unwrap_or_else(|| "never".into());
+            let next = next.or(status.next_at.as_deref().map(human::time)).unwrap_or_else(|| "never".into());
             pairs.extend([
                 ("target", policy.to.clone()),
                 ("schedule", policy.schedule.clone()),
@@ -146,10 +187,10 @@ mod tests {
             "running_on": "m3", "overdue": true, "error": "on m2: no space", "awaited": ["volume data waits"],
         }))
         .unwrap();
-        assert_eq!(summary(&status), "3h ago, to /srv/backups");
+        assert_eq!(summary(&status), "3h old, to /srv/backups");
         let shown = shown(&status);
         for part in
-            ["0a1b2c3d, 3h ago on m2 (2 KiB)", "running on m3 (overdue)", "on m2: no space", "volume data waits"]
+            ["0a1b2c3d, 3h old, taken on m2 (2 KiB)", "running on m3 (overdue)", "on m2: no space", "volume data waits"]
         {
             assert!(shown.contains(part), "{shown}");
         }

@@ -32,7 +32,7 @@ struct Row {
 
 pub async fn context(endpoint: &EndpointArgs, out: Output, command: args::Context) -> Result<(), Failure> {
     match command {
-        args::Context::Add { name, connect_string, force } => add(&name, connect_string, force),
+        args::Context::Create(new) | args::Context::Add(new) => add(&new.name, new.connect_string, new.replace),
         args::Context::Login(options) => super::sign_in::login(endpoint, out, options).await,
         args::Context::Ls => list(endpoint, out),
         args::Context::Use { name } => select(endpoint, name),
@@ -68,7 +68,7 @@ pub(super) fn store(name: &str, context: Context, force: bool) -> Result<bool, F
     Contexts::update(|all| {
         if !force && all.contexts.contains_key(name) {
             let failure = Failure::new(Exit::Refused, format!("context {name} already exists"));
-            return Err(failure.hint("pass --force to replace it"));
+            return Err(failure.hint("pass --replace to overwrite it"));
         }
         if all.contexts.is_empty() && !has_local_peer {
             all.current = Some(name.into());
@@ -138,7 +138,7 @@ pub async fn template(client: &Client, options: ConnectOptions) -> Result<Contex
     if context.root.is_none() {
         report(
             "the client will trust its system's authorities; for a private authority, use `rialto context \
-             connect-string --root FILE`",
+             connect-string --ca FILE`",
         );
     }
     Ok(context)

@@ -37,6 +37,17 @@ impl Deadline {
         }
     }
 
+    /// Like [`Self::enforce`], for a command that may have no timeout. Such a command gets no deadline.
+    pub async fn enforce_any<T>(
+        timeout: Option<Duration>,
+        command: impl AsyncFnOnce(Option<&Deadline>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        match timeout {
+            Some(timeout) => Self::enforce(timeout, async |deadline| command(Some(deadline)).await).await,
+            None => command(None).await,
+        }
+    }
+
     /// The value of `--timeout`.
     pub fn timeout(&self) -> Duration {
         self.timeout
@@ -82,4 +93,17 @@ impl Deadline {
             sleep_until(end()).await;
         }
     }
+}
+
+/// Ends the wait for work that continues in the cluster after `timeout`, if there is one. `command` shows that work.
+pub async fn follow_within<T>(
+    timeout: Option<Duration>,
+    command: &str,
+    wait: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let Some(timeout) = timeout else { return wait.await };
+    tokio::time::timeout(timeout, wait).await.unwrap_or_else(|_| {
+        let failure = Failure::new(Exit::TimedOut, format!("timed out after {timeout:?}"));
+        Err(failure.hint(format!("the work continues; `{command}` shows its state")))
+    })
 }

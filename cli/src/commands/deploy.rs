@@ -19,7 +19,7 @@ pub mod origin;
 pub mod paths;
 mod problems;
 pub mod progress;
-mod readiness;
+pub mod readiness;
 pub mod rollout;
 pub mod secrets;
 pub mod selection;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rialto_client::Client;
 use tokio::time::sleep;
 
-use crate::args::CliCommand;
+use crate::args::{Backups, CliCommand};
 use crate::output::{one_line, report};
 
 /// The delay before the first check. It doubles up to [`INTERVAL_MAX`].
@@ -22,7 +22,13 @@ pub fn may_wait(command: &CliCommand) -> bool {
     !streams
         && !matches!(
             command,
-            Backup(_) | Doctor(_) | Foresee(_) | Top(_) | CliCommand::Ui(_) | CliCommand::PortForward(_)
+            Backup(_)
+                | CliCommand::Backups(Backups::Export(_))
+                | Doctor(_)
+                | Foresee(_)
+                | Top(_)
+                | CliCommand::Ui(_)
+                | CliCommand::PortForward(_)
         )
 }
 

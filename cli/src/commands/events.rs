@@ -6,6 +6,7 @@ use rialto_protocol::api::{AppEvent, EventRow};
 use super::resume;
 use crate::args::{Events, Format};
 use crate::exit::Failure;
+use crate::human;
 use crate::name::Name;
 use crate::namespace::in_suggestions;
 use crate::output::{Output, one_line, report};
@@ -64,14 +65,14 @@ async fn of_app(client: &Client, out: Output, name: Name<'_>, events: &Events) -
 }
 
 fn app_line(row: &AppEvent) -> String {
-    let at = row.at.get(..19).map(|at| at.replace('T', " ")).unwrap_or_else(|| row.at.clone());
+    let at = human::time(&row.at);
     let (what, subject, machine) = (one_line(&row.what), one_line(&row.subject), one_line(&row.machine));
     format!("{at}  {what:<11} {subject:<24} {} ({machine})\n", in_suggestions(&one_line(&row.text)))
 }
 
 /// Formats an event with fixed column widths, because followed events are printed one at a time.
 fn line(row: &EventRow) -> String {
-    let at = row.at.get(..19).map(|at| at.replace('T', " ")).unwrap_or_else(|| row.at.clone());
+    let at = human::time(&row.at);
     let text = in_suggestions(&one_line(&row.text));
     format!("{:>6}  {at}  {:<11} {:<24} {text}\n", row.id, one_line(&row.what), one_line(&row.subject))
 }

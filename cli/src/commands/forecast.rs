@@ -1,23 +1,23 @@
-//! `rialto forecast status`: shows the standing forecast, and switches it on or off.
+//! `rialto forecast`: shows the standing forecast, and switches it on or off.
 
 use rialto_client::Client;
 use rialto_operations::forecast::{Mode, StandingForecast};
 
-use crate::args::Forecast;
+use crate::args::{Forecast, ForecastAction};
 use crate::exit::Failure;
 use crate::output::Output;
-use crate::table;
+use crate::{human, table};
 
-pub async fn forecast(client: &Client, out: Output, Forecast { mode }: Forecast) -> Result<(), Failure> {
-    let answer = match mode.as_deref() {
-        None => client.forecast().await?,
-        Some("on") => client.set_forecast(Mode::On).await?,
-        Some("off") => client.set_forecast(Mode::Off).await?,
-        Some(_) => client.set_forecast(Mode::Auto).await?,
+pub async fn forecast(client: &Client, out: Output, forecast: Forecast) -> Result<(), Failure> {
+    let answer = match forecast.into_action() {
+        ForecastAction::Status => client.forecast().await?,
+        ForecastAction::Enable { auto: false } => client.set_forecast(Mode::On).await?,
+        ForecastAction::Enable { auto: true } => client.set_forecast(Mode::Auto).await?,
+        ForecastAction::Disable => client.set_forecast(Mode::Off).await?,
     };
     out.data(&answer, || {
         let mut pairs = lines(&answer.data, usize::MAX);
-        pairs.extend(answer.data.checked_at.clone().map(|at| ("checked", at)));
+        pairs.extend(answer.data.checked_at.as_deref().map(|at| ("checked", human::time(at))));
         table::pairs(&pairs)
     })
 }

@@ -5,6 +5,7 @@ use rialto_protocol::api::{ErrorCode, FrameworkDetail, FrameworkEvent, Framework
 
 use crate::args::Framework as Action;
 use crate::exit::{Exit, Failure};
+use crate::listing::{self, Listing};
 use crate::name::Name;
 use crate::output::{Output, report};
 use crate::{amounts, human, prompt, table};
@@ -14,21 +15,16 @@ const TASKS_SHOWN_MAX: usize = 50;
 
 pub async fn framework(client: &Client, out: Output, action: Action) -> Result<(), Failure> {
     match action {
-        Action::Ls => {
-            let answer = client.frameworks().await?;
-            let frameworks = answer.data.frameworks;
-            if frameworks.is_empty() {
-                report("no open frameworks");
-                return out.data(&frameworks, String::new);
+        Action::Ls { all_namespaces } => {
+            let mut listing = Listing::default();
+            for (namespace, answer) in listing::query(client, all_namespaces, Client::frameworks).await? {
+                listing.add(namespace.as_deref(), answer.data.frameworks, row);
             }
-            let rows: Vec<Vec<String>> = frameworks.iter().map(|one| row(one, answer.as_of)).collect();
-            out.data(&frameworks, || {
-                table::table(&["NAME", "USER", "OPENED", "TASKS", "ALLOCATED", "SHARE"], &[], &rows)
-            })
+            listing.print(out, &["NAME", "USER", "OPENED", "TASKS", "ALLOCATED", "SHARE"], &[], "no open frameworks")
         }
         Action::Inspect { name } => {
             let answer = client.inspect_framework(&name).await?;
-            out.data(&answer.data, || details(&answer.data, answer.as_of))
+            out.data(&answer.data, || details(&answer.data))
         }
         Action::Rm { names, yes } => {
             let mut closed = Vec::new();
@@ -64,24 +60,24 @@ pub async fn check_name(client: &Client, name: Name<'_>) -> Result<(), Failure> 
     Err(failure.hint(format!("list its tasks with `rialto ps {}`", name.app)))
 }
 
-fn row(framework: &FrameworkSummary, now: u64) -> Vec<String> {
+fn row(framework: &FrameworkSummary) -> Vec<String> {
     let counts = framework.counts.iter().filter(|(_, count)| **count > 0);
     let counts: Vec<String> = counts.map(|(state, count)| format!("{count} {state}")).collect();
     let or_dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     vec![
         framework.name.clone(),
         framework.user.clone(),
-        or_dash(human::age(&framework.opened_at, now).map(|age| format!("{age} ago")).unwrap_or_default()),
+        human::time(&framework.opened_at),
         or_dash(counts.join(", ")),
         or_dash(amounts::show(&framework.allocated)),
         format!("{:.0}%", framework.share * 100.0),
     ]
 }
 
-fn details(framework: &FrameworkDetail, now: u64) -> String {
+fn details(framework: &FrameworkDetail) -> String {
     let FrameworkDetail { summary, tasks, .. } = framework;
     let names = ["name", "user", "opened", "tasks", "allocated", "share"];
-    let mut pairs: Vec<(&str, String)> = names.into_iter().zip(row(summary, now)).collect();
+    let mut pairs: Vec<(&str, String)> = names.into_iter().zip(row(summary)).collect();
     pairs.extend([
         ("epoch", summary.epoch.to_string()),
         ("failover", human::seconds(summary.failover_seconds)),

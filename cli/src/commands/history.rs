@@ -7,7 +7,7 @@ use rialto_protocol::api::{self, RevisionRow};
 use crate::args::History;
 use crate::exit::Failure;
 use crate::output::{Output, one_line, report};
-use crate::table;
+use crate::{human, table};
 
 const HEADER: [&str; 5] = ["REVISION", "WHEN", "WHO", "AT", "WHAT"];
 /// The number of trailing digits shown of a revision ID. The leading digits are a timestamp and rarely differ.
@@ -23,7 +23,7 @@ pub async fn history(client: &Client, out: Output, history: History) -> Result<(
 
 fn rows(history: &api::History) -> String {
     let cells = |row: &RevisionRow| {
-        let at = row.at.get(..19).map(|at| at.replace('T', " ")).unwrap_or_else(|| row.at.clone());
+        let at = human::time(&row.at);
         let summary = match row.generation == history.generation {
             true => one_line(&row.summary),
             false => format!("{} (generation {})", one_line(&row.summary), row.generation),

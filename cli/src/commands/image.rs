@@ -12,18 +12,13 @@ use rialto_protocol::model::images::short;
 use super::in_use::Removal;
 use crate::args::{Format, Image};
 use crate::exit::{Exit, Failure};
+use crate::listing::{self, Listing};
 use crate::output::{Output, report, report_unanswered};
 use crate::{human, table};
 
 pub async fn image(client: &Client, out: Output, image: Image) -> Result<(), Failure> {
     match image {
-        Image::Ls => {
-            let images = client.images().await?.data.images;
-            if images.is_empty() {
-                report("no images yet; add one with `rialto image pull NAME` or `rialto image import DIR`");
-            }
-            out.data(&images, || rows(&images))
-        }
+        Image::Ls { all_namespaces } => list(client, out, all_namespaces).await,
         Image::Import { path, name } => {
             let image = import::import(client, &path, name).await?;
             let (size, digest) = (human::bytes(image.bytes), short(&image.digest));
@@ -85,15 +80,17 @@ fn freed(out: Output, machines: &[FreedRow]) -> Result<(), Failure> {
     if failed.is_empty() { Ok(()) } else { Err(Failure::new(Exit::Failed, failed.join("; "))) }
 }
 
-fn rows(images: &[ImageRow]) -> String {
-    if images.is_empty() {
-        return String::new();
-    }
+async fn list(client: &Client, out: Output, all_namespaces: bool) -> Result<(), Failure> {
     let cells = |image: &ImageRow| {
         let machines = image.machines.join(", ");
         vec![image.name.clone(), short(&image.digest), human::bytes(image.bytes), machines]
     };
-    table::table(&["NAME", "DIGEST", "SIZE", "MACHINES"], &[], &images.iter().map(cells).collect::<Vec<_>>())
+    let mut listing = Listing::default();
+    for (namespace, answer) in listing::query(client, all_namespaces, Client::images).await? {
+        listing.add(namespace.as_deref(), answer.data.images, cells);
+    }
+    let if_empty = "no images yet; add one with `rialto image pull NAME` or `rialto image import DIR`";
+    listing.print(out, &["NAME", "DIGEST", "SIZE", "MACHINES"], &[], if_empty)
 }
 
 /// Formats the image's configuration, omitting empty fields.

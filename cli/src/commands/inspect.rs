@@ -13,9 +13,6 @@ use crate::exit::{Exit, Failure};
 use crate::name::Name;
 use crate::output::Output;
 
-/// The shortest prefix of a machine's ID that selects it.
-const ID_DIGITS_MIN: usize = 6;
-
 pub async fn inspect(client: &Client, out: Output, inspect: Inspect) -> Result<(), Failure> {
     let is_masked = out.format == Format::Table && !inspect.show_secrets;
     let kinds = inspect.kind.as_ref().map_or(InspectKind::value_variants(), std::slice::from_ref);
@@ -75,7 +72,7 @@ fn tagged<T: Serialize>(kind: &'static str) -> impl Fn(&T) -> Value {
 
 async fn machines(client: &Client, name: &str) -> Result<Vec<Value>, Error> {
     let mut machines = client.machines().await?.data.machines;
-    machines.retain(|row| row.name == name || (name.len() >= ID_DIGITS_MIN && row.id.starts_with(name)));
+    machines.retain(|row| super::machine::is_named(row, name));
     Ok(machines.iter().map(|row| tagged("machine")(&super::machine::with_site(row))).collect())
 }
 

@@ -1,17 +1,21 @@
-//! `rialto invite create`: creates, lists and revokes invitations.
+//! `rialto invite`: creates, lists and revokes invitations.
 
 use rialto_client::Client;
 use rialto_protocol::api::{InvitationRow, RevokedInvitation, listed};
 
 use super::ids::{revoke_each, short};
-use crate::args::{Invite, InviteAction};
+use crate::args::{Invitation, Invite, InviteAction};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
 use crate::{human, table};
 
 pub async fn invite(client: &Client, out: Output, invite: Invite) -> Result<(), Failure> {
     match &invite.action {
-        None => create(client, out, &invite).await,
+        None => create(client, out, &invite.invitation).await,
+        Some(InviteAction::Create(_)) if invite.has_own_options() => {
+            Err(Failure::usage("the options must follow the word create"))
+        }
+        Some(InviteAction::Create(invitation)) => create(client, out, invitation).await,
         Some(InviteAction::Ls) => {
             let all = client.invitations().await?.data;
             all.remarks.iter().for_each(report);
@@ -26,7 +30,7 @@ pub async fn invite(client: &Client, out: Output, invite: Invite) -> Result<(), 
     }
 }
 
-async fn create(client: &Client, out: Output, invite: &Invite) -> Result<(), Failure> {
+async fn create(client: &Client, out: Output, invite: &Invitation) -> Result<(), Failure> {
     let uses = (!invite.reusable).then_some(invite.uses);
     let issued = match client.create_invitation(invite.ttl, uses).await {
         // A peer of protocol 2 lacks the listing, and reports a reusable invitation as a body without a count.
@@ -39,7 +43,7 @@ async fn create(client: &Client, out: Output, invite: &Invite) -> Result<(), Fai
     let machines = uses.map_or("any number of machines".into(), |uses| human::count(uses.into(), "machine"));
     report(format!(
         "token is valid for {machines} until {}; on each new machine, run `rialtod --join TOKEN`",
-        issued.expires_at
+        human::time(&issued.expires_at)
     ));
     if let Some(id) = &issued.id {
         report(format!("to revoke it, run `rialto invite rm {}`", short(id)));
@@ -77,7 +81,13 @@ fn rows(invitations: &[InvitationRow]) -> String {
     }
     let cells = |row: &InvitationRow| {
         let uses = row.uses_left.map_or("reusable".into(), |uses| uses.to_string());
-        vec![short(&row.id).into(), row.inviter.clone(), uses, row.expires_at.clone(), listed(row.machines.clone())]
+        vec![
+            short(&row.id).into(),
+            row.inviter.clone(),
+            uses,
+            human::time(&row.expires_at),
+            listed(row.machines.clone()),
+        ]
     };
     let header = ["ID", "INVITER", "USES LEFT", "EXPIRES", "JOINED"];
     table::table(&header, &["JOINED"], &invitations.iter().map(cells).collect::<Vec<_>>())

@@ -9,7 +9,7 @@ use super::lock_session::{self, LockRequest, Session};
 use crate::args::Lock;
 use crate::exit::{Exit, Failure};
 
-/// How long after `--wait` the command waits for a peer's response. A lock group without a quorum reports that sooner.
+/// How long after `--timeout` the command waits for a peer's response. A lock group without a quorum reports that sooner.
 const RESPONSE_MAX: Duration = Duration::from_secs(10);
 
 pub async fn lock(client: &Client, lock: Lock) -> Result<Exit, Failure> {

@@ -6,11 +6,13 @@ use serde::Serialize;
 
 use crate::args::Locks;
 use crate::exit::{Exit, Failure};
+use crate::listing::{self, Listing};
 use crate::output::{Output, report};
 use crate::{human, prompt, table};
 
 pub async fn locks(client: &Client, out: Output, locks: Locks) -> Result<(), Failure> {
     match locks {
+        Locks::Run(_) => unreachable!("`dispatch` runs it, because it has an exit code of its own"),
         Locks::Status => {
             let group = client.locks().await?.data;
             out.data(&group, || shown(&group))
@@ -20,13 +22,7 @@ pub async fn locks(client: &Client, out: Output, locks: Locks) -> Result<(), Fai
             let voters = Voters { leader: group.leader.clone(), voters: group.voters.clone(), quorum: group.quorum };
             out.data(&voters, || voters_shown(&group))
         }
-        Locks::Ls => {
-            let queues = client.lock_queues().await?.data;
-            if queues.queues.is_empty() {
-                report("no locks are held");
-            }
-            out.data(&queues, || listed(&queues.queues))
-        }
+        Locks::Ls { all_namespaces } => list(client, out, all_namespaces).await,
         Locks::Show { name } => {
             let queue = client.lock_queue(&name).await?.data;
             if queue.holder.is_none() {
@@ -76,15 +72,26 @@ fn left(place: &LockEntry) -> String {
     place.left_ms.map(|ms| human::seconds(ms.div_ceil(1000))).unwrap_or_default()
 }
 
-fn listed(queues: &[LockQueue]) -> String {
-    let row = |queue: &LockQueue| {
-        let holder = queue.holder.as_ref()?;
-        let token = holder.token.to_string();
-        let waiting = if queue.waiting.is_empty() { String::new() } else { queue.waiting.len().to_string() };
-        Some(vec![queue.name.clone(), holder.session.clone(), token, holder.value.clone(), left(holder), waiting])
-    };
-    let rows: Vec<Vec<String>> = queues.iter().filter_map(row).collect();
-    table::table(&["NAME", "HOLDER", "TOKEN", "VALUE", "LEFT", "WAITING"], &["VALUE", "WAITING"], &rows)
+async fn list(client: &Client, out: Output, all_namespaces: bool) -> Result<(), Failure> {
+    let mut queues = Listing::default();
+    for (namespace, answer) in listing::query(client, all_namespaces, Client::lock_queues).await? {
+        queues.add(namespace.as_deref(), answer.data.queues, cells);
+    }
+    if queues.is_empty() {
+        report("no locks are held");
+    }
+    out.data(&serde_json::json!({ "queues": queues }), || listed(&queues))
+}
+
+fn listed(queues: &Listing<LockQueue>) -> String {
+    queues.table(&["NAME", "HOLDER", "TOKEN", "VALUE", "LEFT", "WAITING"], &["VALUE", "WAITING"])
+}
+
+fn cells(queue: &LockQueue) -> Vec<String> {
+    let Some(holder) = &queue.holder else { return vec![queue.name.clone()] };
+    let token = holder.token.to_string();
+    let waiting = if queue.waiting.is_empty() { String::new() } else { queue.waiting.len().to_string() };
+    vec![queue.name.clone(), holder.session.clone(), token, holder.value.clone(), left(holder), waiting]
 }
 
 fn queue_shown(queue: &LockQueue) -> String {
@@ -146,7 +153,9 @@ mod tests {
         let queue = LockQueue { name: "nightly".into(), holder, waiting };
         let shown = queue_shown(&queue);
         assert_eq!(shown, "PART   SESSION  TOKEN  LEFT\nholds  1f       4      10s\nwaits  2a       7\n");
-        let shown = listed(&[queue]);
+        let mut queues = Listing::default();
+        queues.add(None, vec![queue], cells);
+        let shown = listed(&queues);
         assert_eq!(shown, "NAME     HOLDER  TOKEN  LEFT  WAITING\nnightly  1f      4      10s   1\n");
     }
 

@@ -1,4 +1,4 @@
-//! `rialto registry login` and `rialto registry logout`: manage the cluster's registry credentials.
+//! `rialto registry`: manages the cluster's registry credentials.
 
 use std::io::{self, IsTerminal, Read};
 
@@ -6,22 +6,32 @@ use rialto_client::Client;
 use rialto_protocol::api::{LoginBody, LoginRow, ObjectKind};
 
 use super::in_use::Removal;
-use crate::args::{Login, Logout};
+use crate::args::{Login, Logout, Registry};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
-use crate::{table, terminal};
+use crate::{human, table, terminal};
 
 /// The maximum length of a password or token.
 const PASSWORD_BYTES_MAX: u64 = 16 << 10;
 
+pub async fn registry(client: &Client, out: Output, command: Registry) -> Result<(), Failure> {
+    match command {
+        Registry::Login(options) => login(client, out, options).await,
+        Registry::Ls => list(client, out).await,
+        Registry::Logout(options) => logout(client, out, options).await,
+    }
+}
+
+async fn list(client: &Client, out: Output) -> Result<(), Failure> {
+    let logins = client.logins().await?.data.logins;
+    if logins.is_empty() {
+        report("no registry credentials yet; add them with `rialto registry login REGISTRY -u NAME`");
+    }
+    out.data(&logins, || rows(&logins))
+}
+
 pub async fn login(client: &Client, out: Output, login: Login) -> Result<(), Failure> {
-    let (Some(registry), Some(user)) = (login.registry, login.user) else {
-        let logins = client.logins().await?.data.logins;
-        if logins.is_empty() {
-            report("no registry credentials yet; add them with `rialto registry login REGISTRY -u NAME`");
-        }
-        return out.data(&logins, || rows(&logins));
-    };
+    let (Some(registry), Some(user)) = (login.registry, login.user) else { return list(client, out).await };
     let password = password(login.password_stdin, &format!("Password for {user} at {registry}: "))?;
     let set = client.log_in(&registry, &LoginBody { user, password }, login.unchecked).await?.data;
     let how = if login.unchecked { "; the credentials were not verified" } else { "" };
@@ -65,6 +75,6 @@ fn rows(logins: &[LoginRow]) -> String {
     if logins.is_empty() {
         return String::new();
     }
-    let cells = |row: &LoginRow| vec![row.registry.clone(), row.set_at.clone()];
+    let cells = |row: &LoginRow| vec![row.registry.clone(), human::time(&row.set_at)];
     table::table(&["REGISTRY", "SET"], &[], &logins.iter().map(cells).collect::<Vec<_>>())
 }

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use super::in_use::Removal;
 use crate::args::Machine;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
 use crate::{human, table};
 
@@ -23,6 +23,8 @@ const CLOCK_OFF_MS: u64 = 1_000;
 
 /// The number of digits shown of a machine's ID.
 const ID_DIGITS: usize = 12;
+/// The shortest prefix of a machine's ID that selects it.
+const ID_DIGITS_MIN: usize = 6;
 
 const HEADER: [&str; 15] = [
     "NAME",
@@ -54,7 +56,8 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
             let shown = machines.iter().map(|row| WithSite { pool: pools.get(&row.id), ..with_site(row) });
             out.data(&shown.collect::<Vec<_>>(), || rows(&machines, &pools))
         }
-        Machine::Label { machine, labels, rm } => {
+        Machine::Inspect { machine } => inspect(client, out, &machine).await,
+        Machine::Update { machine, label: labels, label_rm: rm } | Machine::Label { machine, labels, rm } => {
             let mut changes = MachineLabels::default();
             changes.labels.extend(rm.into_iter().map(|key| (key, None)));
             changes.labels.extend(labels.into_iter().map(|(key, value)| (key, Some(value))));
@@ -99,6 +102,32 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
     }
 }
 
+async fn inspect(client: &Client, out: Output, name: &str) -> Result<(), Failure> {
+    let machines = client.machines().await?.data.machines;
+    let members = machines.iter().filter(|row| row.state != "left");
+    let found: Vec<&MachineRow> = members.filter(|row| is_named(row, name)).collect();
+    let row = match found[..] {
+        [row] => row,
+        [] => return Err(Failure::new(Exit::NotFound, format!("machine {name} not found"))),
+        _ => {
+            let failure = Failure::new(Exit::Refused, format!("{name} matches several machines"));
+            return Err(failure.hint("give an ID from `rialto machine ls`"));
+        }
+    };
+    let pools = super::pool::of_machines(client, &machines).await;
+    out.data(&WithSite { pool: pools.get(&row.id), ..with_site(row) }, || {
+        let labels = HEADER.map(str::to_lowercase);
+        let cells = cells(row, Some(row.id.clone()), true, &pools);
+        let filled = labels.iter().map(String::as_str).zip(cells).filter(|(_, cell)| !cell.is_empty());
+        table::pairs(&filled.collect::<Vec<_>>())
+    })
+}
+
+/// Whether `name` is the machine's name or the start of its ID.
+pub(super) fn is_named(row: &MachineRow, name: &str) -> bool {
+    row.name == name || (name.len() >= ID_DIGITS_MIN && row.id.starts_with(name))
+}
+
 /// A machine as the JSON output shows it.
 #[derive(Serialize)]
 pub(super) struct WithSite<'a> {
@@ -122,35 +151,37 @@ fn rows(machines: &[MachineRow], pools: &BTreeMap<String, String>) -> String {
     let id =
         |row: &MachineRow| (named[row.name.as_str()] > 1).then(|| row.id.chars().take(ID_DIGITS).collect::<String>());
     let has_sites = members.iter().any(|row| row.site() != members[0].site());
-    let cells = |row: &MachineRow| {
-        let resources: Vec<String> =
-            row.resources.iter().map(|one| format!("{} {} of {}", one.name, one.free, one.total)).collect();
-        vec![
-            row.name.clone(),
-            id(row).unwrap_or_default(),
-            row.state.clone(),
-            row.address.clone().unwrap_or_else(|| "-".into()),
-            if has_sites { row.site().into() } else { String::new() },
-            pools.get(&row.id).cloned().unwrap_or_default(),
-            format!("{} of {}", human::cores(row.cpu_millis_free), human::cores(row.cpu_millis)),
-            format!("{} of {}", human::bytes(row.memory_bytes_free), human::bytes(row.memory_bytes)),
-            match row.disk_bytes {
-                0 => String::new(),
-                all => format!("{} of {}", human::bytes(row.disk_bytes_free), human::bytes(all)),
-            },
-            resources.join(", "),
-            human::seconds(row.age_seconds),
-            row.version.clone(),
-            row.clock_offset_ms.and_then(clock).unwrap_or_default(),
-            pairs(&row.labels).join(","),
-            row.reason.clone().unwrap_or_default(),
-        ]
-    };
     table::table(
         &HEADER,
         &["ID", "SITE", "POOL", "DISK FREE", "ALSO FREE", "CLOCK", "LABELS", "REASON"],
-        &members.iter().copied().map(cells).collect::<Vec<_>>(),
+        &members.iter().map(|row| cells(row, id(row), has_sites, pools)).collect::<Vec<_>>(),
     )
+}
+
+/// One cell for each column of [`HEADER`].
+fn cells(row: &MachineRow, id: Option<String>, has_sites: bool, pools: &BTreeMap<String, String>) -> Vec<String> {
+    let resources: Vec<String> =
+        row.resources.iter().map(|one| format!("{} {} of {}", one.name, one.free, one.total)).collect();
+    vec![
+        row.name.clone(),
+        id.unwrap_or_default(),
+        row.state.clone(),
+        row.address.clone().unwrap_or_else(|| "-".into()),
+        if has_sites { row.site().into() } else { String::new() },
+        pools.get(&row.id).cloned().unwrap_or_default(),
+        format!("{} of {}", human::cores(row.cpu_millis_free), human::cores(row.cpu_millis)),
+        format!("{} of {}", human::bytes(row.memory_bytes_free), human::bytes(row.memory_bytes)),
+        match row.disk_bytes {
+            0 => String::new(),
+            all => format!("{} of {}", human::bytes(row.disk_bytes_free), human::bytes(all)),
+        },
+        resources.join(", "),
+        human::seconds(row.age_seconds),
+        row.version.clone(),
+        row.clock_offset_ms.and_then(clock).unwrap_or_default(),
+        pairs(&row.labels).join(","),
+        row.reason.clone().unwrap_or_default(),
+    ]
 }
 
 fn pairs(labels: &BTreeMap<String, String>) -> Vec<String> {

@@ -6,7 +6,7 @@
 //! `lock_session` and `lock_program` hold a lease and supervise a child for `lock` and `elect`. `watch` implements
 //! `--watch`, and `wait` also has the retry helpers that other commands use. `in_use` warns before a removal.
 //! `ids` serves `invite` and `token`. `sign_in` implements `context login`.
-//! `resume` continues a followed stream at another peer. `project` completes service names from the local Compose file.
+//! `resume` continues a followed stream at another peer. `project` completes names from the local Compose file.
 
 mod address;
 mod advise;
@@ -35,6 +35,7 @@ mod image;
 mod in_use;
 mod inspect;
 mod invite;
+mod job;
 mod lock;
 mod lock_program;
 mod lock_session;
@@ -86,11 +87,10 @@ mod volume_snapshots;
 mod wait;
 mod watch;
 
-use clap::CommandFactory;
 use rialto_client::Client;
 
 use self::deadline::Deadline;
-use crate::args::{Args, CliCommand};
+use crate::args::{Args, CliCommand, Locks};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::peer;
@@ -100,7 +100,7 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
     let out = Output { format: args.output };
     if let CliCommand::Completion(completion) = &args.subcommand {
         let mut script = Vec::new();
-        clap_complete::generate(completion.shell, &mut Args::command(), "rialto", &mut script);
+        clap_complete::generate(completion.shell, &mut crate::args::grammar(), "rialto", &mut script);
         out.text(&String::from_utf8_lossy(&script))?;
         return Ok(Exit::Done);
     }
@@ -157,7 +157,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::History(history) => history::history(&client, out, history).await?,
         CliCommand::Rollback(rollback) => rollback::rollback(&client, out, rollback).await?,
         CliCommand::Rollout(rollout) => rollout::rollout(&client, out, rollout).await?,
-        CliCommand::Job(job) => rollout::job(&client, out, job).await?,
+        CliCommand::Job(job) => return job::job(&client, out, job).await,
         CliCommand::Framework(action) => framework::framework(&client, out, action).await?,
         CliCommand::Ps(ps) => ps::ps(&client, out, ps).await?,
         CliCommand::App(app) => app::app(&client, out, app).await?,
@@ -178,14 +178,21 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
             Deadline::enforce(start.timeout, async |deadline| start::start(&client, out, start, deadline).await).await?
         }
         CliCommand::Rm(rm) => rm::rm(&client, out, rm).await?,
-        CliCommand::Scale(scale) => scale::scale(&client, out, scale).await?,
+        CliCommand::Scale(scale) => {
+            Deadline::enforce_any(scale.waiting.limit(), async |deadline| {
+                scale::scale(&client, out, scale, deadline).await
+            })
+            .await?
+        }
         CliCommand::Usage(_) => usage::usage(&client, out).await?,
         CliCommand::Advise(advise) => advise::advise(&client, out, advise).await?,
         CliCommand::Explain(explain) => explain::explain(&client, out, explain).await?,
         CliCommand::Foresee(foresee) => foresee::foresee(&client, out, foresee).await?,
         CliCommand::Forecast(forecast) => forecast::forecast(&client, out, forecast).await?,
         CliCommand::Rebalance(rebalance) => rebalance::rebalance(&client, out, rebalance).await?,
-        CliCommand::Lock(lock) => return token::explain_closed(&client, lock::lock(&client, lock).await).await,
+        CliCommand::Lock(lock) | CliCommand::Locks(Locks::Run(lock)) => {
+            return token::explain_closed(&client, lock::lock(&client, lock).await).await;
+        }
         CliCommand::Elect(elect) => {
             return token::explain_closed(&client, elect::elect(&client, out, elect).await).await;
         }
@@ -205,6 +212,8 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Backups(action) => backups::backups(&client, out, action).await?,
         CliCommand::Namespace(action) => namespace::namespace(&client, out, *action).await?,
         CliCommand::Image(image) => image::image(&client, out, image).await?,
+        CliCommand::Registry(action) => login::registry(&client, out, action).await?,
+        CliCommand::Snapshot(action) => volume_snapshots::snapshot(&client, out, action).await?,
         CliCommand::Login(login) => login::login(&client, out, login).await?,
         CliCommand::Logout(logout) => login::logout(&client, out, logout).await?,
         CliCommand::Volume(volume) => volume::volume(&client, out, volume).await?,

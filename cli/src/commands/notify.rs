@@ -9,7 +9,7 @@ use super::login::password;
 use crate::args::{Notify, NotifyAdd};
 use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::output::{Output, one_line, report};
-use crate::table;
+use crate::{human, table};
 
 /// The most that is read of a URL on stdin, in bytes. The peer has a lower limit.
 const URL_BYTES_MAX: u64 = 16 << 10;
@@ -93,6 +93,7 @@ fn body(add: NotifyAdd) -> Result<NotifyBody, Failure> {
     }
     let mut body = NotifyBody::new(add.name, kind, url.trim());
     body.heartbeat_ms = heartbeat_ms;
+    body.replace = add.replace;
     if let Some(path) = add.ca {
         let unreadable = |error| Failure::new(Exit::NotFound, format!("cannot read {}: {error}", path.display()));
         body.ca = Some(std::fs::read_to_string(&path).map_err(unreadable)?);
@@ -120,7 +121,7 @@ fn list(rows: &[NotifyRow]) -> String {
             row.heartbeat_ms.map_or(row.kind.word(), |_| "heartbeat").into(),
             row.destination.clone(),
             row.sender.clone().unwrap_or_default(),
-            row.attempted_at.clone().unwrap_or_else(|| "never".into()),
+            row.attempted_at.as_deref().map_or("never".into(), human::time),
             if row.waiting == 0 { String::new() } else { row.waiting.to_string() },
             row.error.clone().unwrap_or_default(),
         ]
@@ -131,8 +132,9 @@ fn list(rows: &[NotifyRow]) -> String {
     // Several targets have the same incident.
     open.sort_by_key(|one| (&one.namespace, &one.kind, &one.subject, &one.since));
     open.dedup_by_key(|one| (one.namespace.clone(), one.kind.clone(), one.subject.clone()));
-    let open =
-        open.iter().map(|one| vec![one.since.clone(), one.namespace.clone().unwrap_or_default(), one_line(&one.text)]);
+    let open = open
+        .iter()
+        .map(|one| vec![human::time(&one.since), one.namespace.clone().unwrap_or_default(), one_line(&one.text)]);
     match open.collect::<Vec<_>>() {
         open if open.is_empty() => targets,
         open => format!("{targets}\n{}", table::table(&["SINCE", "NAMESPACE", "OPEN INCIDENT"], &["NAMESPACE"], &open)),

@@ -35,6 +35,8 @@ pub async fn pool(client: &Client, out: Output, command: Pool) -> Result<(), Fai
             }
             out.data(&row, String::new)
         }
+        Pool::Pause { name } => set_paused(client, out, &name, true).await,
+        Pool::Resume { name } => set_paused(client, out, &name, false).await,
         Pool::Ls => {
             let rows = client.pools().await.map_err(refusal)?.data.pools;
             out.data(&rows, || list(&rows))
@@ -61,6 +63,14 @@ pub async fn pool(client: &Client, out: Output, command: Pool) -> Result<(), Fai
             out.data(&rows, String::new)
         }
     }
+}
+
+async fn set_paused(client: &Client, out: Output, name: &str, paused: bool) -> Result<(), Failure> {
+    let mut spec = client.pool(name).await?.data.spec;
+    spec.paused = paused;
+    let row = client.replace_pool(&spec).await?.data;
+    report(format!("{} pool {name}", if paused { "paused" } else { "resumed" }));
+    out.data(&row, String::new)
 }
 
 /// Whoever can replace the provider's image or secrets can obtain an invitation.

@@ -1,6 +1,7 @@
-//! Completes the names of services from the Compose file in the current directory: `web` becomes `shop.web`.
+//! Completes names from the Compose file in the current directory: the service `web` becomes `shop.web`, the volume `db`
+//! becomes `shop/db`, and a missing app becomes `shop`.
 //!
-//! An app or a framework of that name wins. The file is loaded only if neither exists, so a command that names an app
+//! An app, a framework or a volume of that name wins. The file is loaded only if none exists, so a command that names an app
 //! does not depend on the file.
 
 use std::time::Duration;
@@ -14,7 +15,7 @@ use tokio::time::timeout;
 use super::deadline::Deadline;
 use super::deploy::file::{self, LoadedApp};
 use super::deploy::{origin, selection};
-use crate::args::{AppFiles, CliCommand, Job, Rollout};
+use crate::args::{AppFiles, Backups, CliCommand, Job, Rollout, Snapshot, Volume};
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
 use crate::output::{one_line, report};
@@ -23,7 +24,7 @@ use crate::output::{one_line, report};
 const SEARCH_MAX: Duration = Duration::from_secs(2);
 const LOAD_MAX: Duration = Duration::from_secs(20);
 
-/// Completes the service names among a command's arguments.
+/// Completes the names among a command's arguments.
 pub async fn complete_names(client: &Client, command: &mut CliCommand) -> Result<(), Failure> {
     let limit = match command {
         CliCommand::Restart(restart) => Some(restart.timeout),
@@ -43,7 +44,10 @@ pub async fn complete_names(client: &Client, command: &mut CliCommand) -> Result
             }
             word.replace_range(..end, &whole);
         }
-        Ok(())
+        if let Some(name) = volume_name(command) {
+            complete_volume(client, name).await;
+        }
+        supply_app(client, command).await
     };
     match limit {
         Some(limit) => Deadline::enforce(limit, async |_| work.await).await,
@@ -71,12 +75,12 @@ fn names(command: &mut CliCommand) -> Vec<(&mut String, usize)> {
         CliCommand::Exec(exec) => vec![&mut exec.task],
         CliCommand::Explain(explain) => vec![&mut explain.name],
         CliCommand::Job(Job::Dispatch(dispatch)) => vec![&mut dispatch.name],
-        CliCommand::Job(Job::Ls { name }) => name.iter_mut().collect(),
+        CliCommand::Job(Job::Ls { name, .. }) => name.iter_mut().collect(),
         CliCommand::Logs(logs) => vec![&mut logs.name],
         CliCommand::Port(port) => vec![&mut port.name],
         CliCommand::PortForward(forward) => vec![&mut forward.name],
         CliCommand::Ps(ps) => ps.name.iter_mut().collect(),
-        CliCommand::Restart(restart) => vec![&mut restart.name],
+        CliCommand::Restart(restart) => restart.name.iter_mut().collect(),
         CliCommand::Rollout(Rollout::Status(status)) => vec![&mut status.target.name],
         CliCommand::Rollout(
             Rollout::Pause(target) | Rollout::Resume(target) | Rollout::Promote(target) | Rollout::Rollback(target),
@@ -96,6 +100,71 @@ fn names(command: &mut CliCommand) -> Vec<(&mut String, usize)> {
     whole.collect()
 }
 
+/// The volume that a command names. Commands that create, replace or delete a volume need its full name.
+fn volume_name(command: &mut CliCommand) -> Option<&mut String> {
+    match command {
+        CliCommand::Backups(Backups::Create(of) | Backups::Ls { of, .. }) => of.volume.as_mut(),
+        CliCommand::Snapshot(Snapshot::Create { volume } | Snapshot::Ls { volume } | Snapshot::Rm { volume, .. }) => {
+            Some(volume)
+        }
+        CliCommand::Volume(Volume::Inspect(volume) | Volume::Export { volume, .. }) => Some(&mut volume.name),
+        CliCommand::Volume(Volume::Move(arguments)) => Some(&mut arguments.name),
+        CliCommand::Volume(Volume::Cancel { name } | Volume::Scrub { name, .. }) => Some(name),
+        _ => None,
+    }
+}
+
+/// Prefixes the name with the local app, if only that gives the name of a volume. The command reports any failure.
+async fn complete_volume(client: &Client, name: &mut String) {
+    if name.contains('/') || !has_files().await {
+        return;
+    }
+    let Ok(answer) = client.volumes().await else { return };
+    let exists = |name: &str| answer.data.volumes.iter().any(|row| row.name == name || row.id == name);
+    if exists(name) {
+        return;
+    }
+    let Ok(Ok(Ok(loaded))) = timeout(LOAD_MAX, spawn_blocking(|| file::read(&AppFiles::default()))).await else {
+        return;
+    };
+    let whole = format!("{}/{name}", loaded.app);
+    if exists(&whole) && origin::check(client, &loaded).await.is_ok() {
+        *name = whole;
+    }
+}
+
+/// Gives the local app to a command that names none.
+async fn supply_app(client: &Client, command: &mut CliCommand) -> Result<(), Failure> {
+    let local = async |verb: &str| {
+        if !has_files().await {
+            let failure = Failure::usage("no app is named, and there is no Compose file in the current directory");
+            return Err(failure.hint(format!("run `rialto {verb} APP`")));
+        }
+        local_app(client, &AppFiles::default(), verb).await
+    };
+    match command {
+        CliCommand::Restart(restart) if restart.name.is_none() => restart.name = Some(local("restart").await?),
+        CliCommand::Start(start) if start.names.is_empty() => start.names.push(local("start").await?),
+        CliCommand::Stop(stop) if stop.names.is_empty() => stop.names.push(local("stop").await?),
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Returns the app of the Compose files, unless it was deployed from another project. `verb` is the command.
+pub async fn local_app(client: &Client, files: &AppFiles, verb: &str) -> Result<String, Failure> {
+    file::refuse_above(files)?;
+    let loaded = file::read(files)?;
+    let hint = format!("act on that project with `rialto {verb} {}`", loaded.app);
+    let refused = |failure: Failure| if failure.exit == Exit::Refused { failure.hint(hint) } else { failure };
+    origin::check(client, &loaded).await.map_err(refused)?;
+    Ok(loaded.app)
+}
+
+async fn has_files() -> bool {
+    matches!(timeout(SEARCH_MAX, spawn_blocking(file::is_here)).await, Ok(Ok(true)))
+}
+
 /// The project in the current directory.
 #[derive(Default)]
 pub struct Project {
@@ -111,7 +180,7 @@ impl Project {
             return Ok(None);
         }
         if self.is_usable.is_none() {
-            self.is_usable = Some(matches!(timeout(SEARCH_MAX, spawn_blocking(file::is_here)).await, Ok(Ok(true))));
+            self.is_usable = Some(has_files().await);
         }
         if self.is_usable == Some(false) || is_taken(client, first).await? {
             return Ok(None);

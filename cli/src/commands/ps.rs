@@ -2,26 +2,23 @@
 
 use std::net::IpAddr;
 
-use futures::{StreamExt, TryStreamExt, stream};
-use rialto_client::{Client, Error};
-use rialto_protocol::api::{CountedTasks, Envelope, ErrorCode, TaskRow, has_ended};
+use rialto_client::Client;
+use rialto_protocol::api::{CountedTasks, Envelope, TaskRow, has_ended};
 use rialto_protocol::model::options::Tier;
 use rialto_protocol::model::ports::numbers_text;
 use serde::Serialize;
-use serde_json::json;
 
 use super::{framework, watch};
 use crate::args::{Format, Ps};
 use crate::exit::{Exit, Failure};
+use crate::human;
+use crate::listing::{self, Listing};
 use crate::name::Name;
 use crate::output::{Output, one_line, report};
-use crate::{human, table};
 
-const HEADER: [&str; 8] = ["TASK", "STATE", "TIER", "MACHINE", "ADDRESS", "PORTS", "STARTED", "REASON"];
+const HEADER: [&str; 8] = ["TASK", "STATE", "TIER", "MACHINE", "ADDRESS", "PORTS", "AGE", "REASON"];
 /// The columns that are omitted when they are empty.
 const OPTIONAL: [&str; 4] = ["TIER", "ADDRESS", "PORTS", "REASON"];
-/// The number of namespaces that are queried at once.
-const QUERIES_MAX: usize = 8;
 
 /// A task as it is listed, also in JSON.
 #[derive(Serialize)]
@@ -57,32 +54,16 @@ pub async fn ps(client: &Client, out: Output, ps: Ps) -> Result<(), Failure> {
 }
 
 async fn show_all_namespaces(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
-    let namespaces = client.namespaces().await?.data.namespaces;
-    let queries = namespaces.iter().map(|namespace| async move {
-        match client.clone().with_namespace(&namespace.name).counted_tasks(None, ps.all).await {
-            // The namespace was removed in the meantime.
-            Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(None),
-            answer => Ok::<_, Error>(Some((&namespace.name, answer?))),
-        }
-    });
-    let answers: Vec<_> = stream::iter(queries).buffered(QUERIES_MAX).try_collect().await?;
+    let mut answers = listing::query(client, true, async |client| client.counted_tasks(None, ps.all).await).await?;
     watch::clear(out, ps.watch)?;
-    let (mut objects, mut lines) = (Vec::new(), Vec::new());
-    for (namespace, mut answer) in answers.into_iter().flatten() {
+    let mut listing = Listing::default();
+    for (namespace, answer) in &mut answers {
         hide_system_tasks(&mut answer.data, out.format, ps.all);
-        answer.data.list.remarks.iter().for_each(|remark| report(format!("{namespace}: {}", one_line(remark))));
-        for row in &listed(&answer.data) {
-            let mut object = json!(row);
-            object["namespace"] = json!(namespace);
-            objects.push(object);
-            lines.push([vec![namespace.clone()], cells(row, answer.as_of)].concat());
-        }
+        let name = namespace.as_deref().unwrap_or_default();
+        answer.data.list.remarks.iter().for_each(|remark| report(format!("{name}: {}", one_line(remark))));
+        listing.add(namespace.as_deref(), listed(&answer.data), |row| cells(row, answer.as_of));
     }
-    if lines.is_empty() {
-        report("no tasks in any namespace");
-    }
-    let header = [&["NAMESPACE"], &HEADER[..]].concat();
-    out.data(&objects, || if lines.is_empty() { String::new() } else { table::table(&header, &OPTIONAL, &lines) })
+    listing.print(out, &HEADER, &OPTIONAL, "no tasks in any namespace")
 }
 
 async fn show(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
@@ -114,15 +95,13 @@ async fn show(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
 
 /// Formats the table, or returns an empty string if there are no tasks.
 fn rows(answer: &Envelope<CountedTasks>) -> String {
-    if answer.data.list.tasks.is_empty() {
-        return String::new();
-    }
-    let rows: Vec<Vec<String>> = listed(&answer.data).iter().map(|row| cells(row, answer.as_of)).collect();
-    table::table(&HEADER, &OPTIONAL, &rows)
+    let mut listing = Listing::default();
+    listing.add(None, listed(&answer.data), |row| cells(row, answer.as_of));
+    listing.table(&HEADER, &OPTIONAL)
 }
 
 fn cells(Listed { row, tier }: &Listed<'_>, now: u64) -> Vec<String> {
-    let started = row.started_at.as_ref().and_then(|at| human::age(at, now)).map(|age| format!("{age} ago"));
+    let age = row.started_at.as_ref().and_then(|at| human::age(at, now));
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
     vec![
         row.task.clone(),
@@ -131,7 +110,7 @@ fn cells(Listed { row, tier }: &Listed<'_>, now: u64) -> Vec<String> {
         or_dash(row.machine.clone()),
         row.address.clone().unwrap_or_default(),
         ports(row),
-        or_dash(started),
+        or_dash(age),
         row.reason.clone().unwrap_or_default(),
     ]
 }
@@ -178,6 +157,7 @@ fn ports(row: &TaskRow) -> String {
 mod tests {
     use super::*;
     use rialto_protocol::api::{PortRow, Tasks};
+    use serde_json::json;
 
     #[test]
     fn tasks_are_a_table() {

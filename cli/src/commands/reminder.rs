@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::args::{CliCommand, Rollout};
+use crate::args::{App, CliCommand, Rollout};
 use crate::output::{report, silence};
 
 /// The longest time for which a command that waits prints nothing.
@@ -28,10 +28,13 @@ pub fn applies_to(command: &CliCommand) -> bool {
     match command {
         Deploy(_) | Down(_) | Job(_) | Plan(_) | Restart(_) | Rm(_) | Rollback(_) | Scale(_) | Start(_) | Stop(_)
         | Wait(_) => true,
+        CliCommand::App(App::Rm(_)) => true,
         CliCommand::Rollout(rollout) => !matches!(rollout, Rollout::Status(_)),
         CliCommand::Foresee(_) | CliCommand::Rebalance(_) | CliCommand::Secret(_) => true,
         // On a terminal, these draw progress bars or let another program prompt.
-        Backup(_) | CliCommand::Backups(_) | Image(_) | Machine(_) | Volume(_) => !io::stderr().is_terminal(),
+        Backup(_) | CliCommand::Backups(_) | CliCommand::Snapshot(_) | Image(_) | Machine(_) | Volume(_) => {
+            !io::stderr().is_terminal()
+        }
         _ => false,
     }
 }

@@ -13,7 +13,7 @@ use crate::name::Name;
 use crate::output::{Output, report};
 
 pub async fn restart(client: &Client, out: Output, restart: Restart, deadline: &Deadline) -> Result<(), Failure> {
-    let name = Name::of(&restart.name);
+    let name = Name::of(named(&restart));
     let is_hex = name.whole.bytes().all(|byte| byte.is_ascii_hexdigit());
     let found = match client.app(name.app).await {
         Err(error) if is_hex && error.code() == Some(ErrorCode::NotFound) => {
@@ -37,12 +37,17 @@ pub async fn restart(client: &Client, out: Output, restart: Restart, deadline: &
     }
     let (before, earlier) = (track_readiness(client, app, &spec).await?, latest_rollouts(client, app).await);
     let changed = client.restart_app(app, name.service, new_change()).await?.data;
-    report(format!("restarting {}", restart.name));
+    report(format!("restarting {}", name.whole));
     if !restart.detach {
         let tracker = RolloutTracker::of(client, name, earlier).await?;
         wait_until_ready(client, name, &spec, before, Some(&tracker), deadline).await?;
     }
     out.data(&changed, String::new)
+}
+
+/// `project` has supplied a missing name.
+fn named(restart: &Restart) -> &str {
+    restart.name.as_deref().unwrap_or_default()
 }
 
 /// Restarts one task without changing the app: its machine stops it, and the steward replaces it.
@@ -58,7 +63,7 @@ async fn one(
     let is_job = spec.services.values().any(|service| service.is_batch() || service.schedule.is_some());
     let awaited = if is_job { task.without_slot() } else { task };
     let before = track_readiness(client, task.app, spec).await?;
-    let ended = client.restart(&restart.name).await?.data;
+    let ended = client.restart(named(restart)).await?.data;
     report(format!("restarting {}", ended.task));
     if !restart.detach {
         wait_until_ready(client, awaited, spec, before, None, deadline).await?;

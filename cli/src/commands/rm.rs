@@ -7,10 +7,9 @@ use rialto_client::{Client, new_change};
 use rialto_protocol::api::{ErrorCode, ObjectKind, VolumeRow, has_ended};
 use tokio::time::{Instant, sleep};
 
-use super::deploy::{file, origin};
 use super::in_use::Removal;
 use crate::args::{Down, Rm};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::{Output, report};
 use crate::{human, prompt};
 
@@ -58,14 +57,7 @@ pub async fn rm(client: &Client, out: Output, rm: Rm) -> Result<(), Failure> {
 /// Removes the named apps, or else the app of the local Compose file.
 pub async fn down(client: &Client, out: Output, down: Down) -> Result<(), Failure> {
     let apps = match down.apps.is_empty() {
-        true => {
-            file::refuse_above(&down.files)?;
-            let loaded = file::read(&down.files)?;
-            let hint = format!("remove that project with `rialto down {}`", loaded.app);
-            let refused = |failure: Failure| if failure.exit == Exit::Refused { failure.hint(hint) } else { failure };
-            origin::check(client, &loaded).await.map_err(refused)?;
-            vec![loaded.app]
-        }
+        true => vec![super::project::local_app(client, &down.files, "down").await?],
         false => down.apps,
     };
     rm(client, out, Rm { apps, volumes: false, yes: down.yes }).await

@@ -5,25 +5,63 @@ mod preview;
 use std::collections::BTreeSet;
 
 use rialto_client::{Client, new_change};
-use rialto_protocol::api::{TypedHistory, TypedRevision};
+use rialto_protocol::api::{Changed, TypedHistory, TypedRevision};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::images::digest_of;
 
+use super::deadline::Deadline;
+use super::deploy::readiness::Readiness;
+use super::deploy::rollout::{RolloutTracker, latest_rollouts};
+use super::deploy::wait_until_ready;
 use super::history::short;
+use super::scale::named_spec;
 use super::wait::warn_if_stuck;
 use crate::args::Rollback;
 use crate::exit::{Exit, Failure};
+use crate::name::Name;
 use crate::output::{Output, one_line, report};
 
 pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Result<(), Failure> {
-    let Rollback { app, to, .. } = &rollback;
-    // `--to` may name a revision of an earlier generation.
+    let name = Name::of(&rollback.app);
+    if name.service.is_some() && rollback.to.is_some() {
+        let failure = Failure::usage("--revision applies to a whole app");
+        let Name { app, whole, .. } = name;
+        return Err(failure.hint(format!(
+            "name the app {app}, or undo the latest rollout of one service with `rialto rollback {whole}`"
+        )));
+    }
+    let Some(limit) = rollback.waiting.limit() else {
+        let changed = change(client, name, &rollback).await?;
+        warn_if_stuck(client, name.whole).await;
+        return out.data(&changed, String::new);
+    };
+    // A removed app has no tasks and no specification until the rollback.
+    let tasks = client.tasks(Some(name.app), true).await.map(|answer| answer.data.tasks).unwrap_or_default();
+    let rollouts = latest_rollouts(client, name.app).await;
+    let changed = change(client, name, &rollback).await?;
+    let wait = async |deadline: &Deadline| {
+        let spec = named_spec(client, name.app, name.service).await?;
+        let mut readiness = Readiness::new(&spec);
+        readiness.ignore_existing(&tasks);
+        let tracker = RolloutTracker::of(client, name, rollouts).await?;
+        wait_until_ready(client, name, &spec, readiness, Some(&tracker), deadline).await
+    };
+    Deadline::enforce(limit, wait).await?;
+    out.data(&changed, String::new)
+}
+
+async fn change(client: &Client, name: Name<'_>, rollback: &Rollback) -> Result<Changed, Failure> {
+    if name.service.is_some() {
+        return super::rollout::order(client, name.whole, "rollback", "rolled back").await;
+    }
+    let Rollback { app, to, .. } = rollback;
+    // `--revision` may name a revision of an earlier generation.
     let history = client.typed_history(app, to.is_some()).await?.data;
     let revision = match to {
         Some(to) => named(&history, to)?,
         None => before_the_last(&history)?,
     };
-    preview::confirm(client, &rollback, &history, revision).await?;
+    preview::confirm(client, rollback, &history, revision).await?;
     let changed = client.rollback(app, revision, new_change()).await?.data;
     match changed.changed {
         true => report(format!("rolled {app} back to revision {}", short(revision))),
@@ -32,8 +70,7 @@ pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Resul
     if let Ok(current) = client.app(app).await {
         unpinned_steps(&current.data.spec).iter().for_each(|note| report(format!("note: {}", one_line(note))));
     }
-    warn_if_stuck(client, app).await;
-    out.data(&changed, String::new)
+    Ok(changed)
 }
 
 /// Notes on the images of `pre_start` steps. A revision has only their names, so a rollback restores no earlier build.
@@ -61,7 +98,10 @@ fn named<'a>(history: &'a TypedHistory, to: &str) -> Result<&'a str, Failure> {
         (Some(revision), 1) => Ok(revision),
         (None, _) => {
             let failure = Failure::new(Exit::NotFound, format!("{app} has no revision {to}"));
-            Err(failure.hint(format!("list the revisions with `rialto history --all {app}`")))
+            Err(failure.hint(format!(
+                "list the revisions with `rialto history --all {app}`; the column SPEC of `rialto rollout status {app}` \
+                 shows hashes of a service's settings, which are not revisions"
+            )))
         }
         _ => {
             let all = rialto_protocol::api::listed(meant.iter().map(ToString::to_string));
@@ -85,7 +125,7 @@ fn before_the_last(history: &TypedHistory) -> Result<&str, Failure> {
     if !history.conflicts.is_empty() {
         let message = format!("{app} has conflicting concurrent changes, so its previous revision is ambiguous");
         return Err(Failure::new(Exit::Refused, message)
-            .hint(format!("list the revisions with `rialto history {app}` and choose one with --to")));
+            .hint(format!("list the revisions with `rialto history {app}` and choose one with --revision")));
     }
     let mut revisions = changes(history).map(|revision| revision.row.revision.as_str());
     let last = revisions.next();
@@ -93,7 +133,7 @@ fn before_the_last(history: &TypedHistory) -> Result<&str, Failure> {
     revisions.find(|revision| Some(*revision) != last).ok_or_else(|| {
         let failure = Failure::new(Exit::NotFound, format!("{app} has no previous revision"));
         failure.hint(format!(
-            "list the revisions with `rialto history --all {app}`; --to also accepts one of an earlier generation"
+            "list the revisions with `rialto history --all {app}`; --revision also accepts one of an earlier generation"
         ))
     })
 }
@@ -144,6 +184,12 @@ mod tests {
             let history = history(revisions, 0, false);
             assert_eq!(named(&history, to).map_err(|failure| failure.exit), meant, "{to} of {revisions}");
         }
+    }
+
+    #[test]
+    fn the_error_for_an_unknown_revision_tells_it_from_a_hash_of_rollout_status() {
+        let hint = named(&history("1a", 0, false), "ff112233").unwrap_err().hint.unwrap();
+        assert!(hint.contains("`rialto history --all shop`") && hint.contains("column SPEC"), "{hint}");
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! `rialto rollout` and `rialto job`: show and control rollouts, and dispatch runs.
+//! `rialto rollout`: shows and controls rollouts.
 
 use rialto_client::{Client, new_change};
-use rialto_protocol::api::RolloutRow;
+use rialto_protocol::api::{Changed, RolloutRow};
 
-use super::{schedules, watch};
-use crate::args::{Job, Rollout, RolloutStatus};
+use super::watch;
+use crate::args::{Rollout, RolloutStatus};
 use crate::exit::Failure;
 use crate::output::{Output, report};
 use crate::table;
@@ -19,28 +19,18 @@ pub async fn rollout(client: &Client, out: Output, rollout: Rollout) -> Result<(
         Rollout::Promote(target) => (target, "promote", "promoted"),
         Rollout::Rollback(target) => (target, "rollback", "rolled back"),
     };
-    let (app, service) = parts(&target.name);
-    let changed = client.order_rollout(app, service, action, new_change()).await?.data;
-    report(match changed.changed {
-        true => format!("rollout of {} {done}", target.name),
-        false => format!("rollout of {} was already {done}", target.name),
-    });
-    out.data(&changed, String::new)
+    out.data(&order(client, &target.name, action, done).await?, String::new)
 }
 
-pub async fn job(client: &Client, out: Output, job: Job) -> Result<(), Failure> {
-    let dispatch = match job {
-        Job::Dispatch(dispatch) => dispatch,
-        Job::Ls { name } => return schedules::list(client, out, name.as_deref()).await,
-    };
-    let (app, Some(service)) = parts(&dispatch.name) else {
-        return Err(Failure::usage(format!("'{}' is not a service", dispatch.name)).hint("expected APP.SERVICE"));
-    };
-    let change = new_change();
-    let run = rialto_protocol::steward::array::run_name(&change);
-    let changed = client.dispatch(app, service, change).await?.data;
-    report(format!("dispatched {app}.{service}.{run}; see `rialto logs {app}.{service}`"));
-    out.data(&changed, String::new)
+/// Applies an action to the rollout of `APP` or `APP.SERVICE`. `done` is the action's past participle.
+pub async fn order(client: &Client, name: &str, action: &str, done: &str) -> Result<Changed, Failure> {
+    let (app, service) = parts(name);
+    let changed = client.order_rollout(app, service, action, new_change()).await?.data;
+    report(match changed.changed {
+        true => format!("rollout of {name} {done}"),
+        false => format!("rollout of {name} was already {done}"),
+    });
+    Ok(changed)
 }
 
 async fn show(client: &Client, out: Output, status: &RolloutStatus) -> Result<(), Failure> {
@@ -55,7 +45,8 @@ async fn show(client: &Client, out: Output, status: &RolloutStatus) -> Result<()
     out.data(&rows, || table(&rows))
 }
 
-const HEADER: [&str; 6] = ["SERVICE", "STATE", "CHANGED", "FAILED", "REVISIONS", "WHY"];
+/// `SPEC` has hashes of a service's settings. The revisions that `history` lists and `rollback` takes belong to the app.
+const HEADER: [&str; 6] = ["SERVICE", "STATE", "CHANGED", "FAILED", "SPEC", "REASON"];
 
 fn table(rows: &[RolloutRow]) -> String {
     if rows.is_empty() {

@@ -1,9 +1,12 @@
 //! `rialto scale`: sets replica counts.
 
-use rialto_client::{Client, new_change};
+use rialto_client::{Client, Wait, new_change};
+use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::limits::REPLICAS_MAX;
 
-use super::wait::warn_if_stuck;
+use super::deadline::Deadline;
+use super::deploy::{track_readiness, wait_until_ready};
+use super::wait::{explained, long_poll, warn_if_stuck};
 use crate::args::Scale;
 use crate::exit::{Exit, Failure};
 use crate::human;
@@ -21,7 +24,8 @@ struct ScaleRequest {
     replicas: u32,
 }
 
-pub async fn scale(client: &Client, out: Output, scale: Scale) -> Result<(), Failure> {
+/// With a deadline, waits for the new counts.
+pub async fn scale(client: &Client, out: Output, scale: Scale, deadline: Option<&Deadline>) -> Result<(), Failure> {
     let requests = read(&scale.words)?;
     if requests.len() > 1 {
         for ScaleRequest { app, service, replicas } in &requests {
@@ -29,17 +33,40 @@ pub async fn scale(client: &Client, out: Output, scale: Scale) -> Result<(), Fai
         }
     }
     let mut changes = Vec::new();
+    let mut awaited = Vec::new();
     for ScaleRequest { app, service, replicas } in requests {
+        let before = match deadline {
+            Some(_) => Some(track_readiness(client, &app, &named_spec(client, &app, service.as_deref()).await?).await?),
+            None => None,
+        };
         let changed = client.scale(&app, service.as_deref(), replicas, new_change()).await?.data;
         let name = service.map_or_else(|| app.clone(), |service| format!("{app}.{service}"));
         let count = human::count(u64::from(replicas), "replica");
         report(if changed.changed { format!("{name}: {count}") } else { format!("{name} already has {count}") });
-        if (1..=CHECKED_MAX).contains(&replicas) {
+        if deadline.is_none() && (1..=CHECKED_MAX).contains(&replicas) {
             warn_if_stuck(client, &name).await;
         }
         changes.push(changed);
+        awaited.extend(deadline.zip(before).map(|(deadline, before)| (name, replicas, before, deadline)));
+    }
+    for (whole, replicas, before, deadline) in awaited {
+        let name = Name::of(&whole);
+        if replicas == 0 {
+            let ended = long_poll(deadline.left(), async |at_most| client.wait(&whole, Wait::Finished, at_most).await);
+            explained(client, &whole, Wait::Finished, ended).await?;
+        } else {
+            let spec = named_spec(client, name.app, name.service).await?;
+            wait_until_ready(client, name, &spec, before, None, deadline).await?;
+        }
     }
     out.data(&changes, String::new)
+}
+
+/// The app's specification with only this service, or with all.
+pub async fn named_spec(client: &Client, app: &str, service: Option<&str>) -> Result<AppSpec, Failure> {
+    let mut spec = client.app(app).await?.data.spec;
+    spec.services.retain(|name, _| service.is_none_or(|service| service == name));
+    Ok(spec)
 }
 
 /// Fails if the peer would refuse to scale a service or an app. A command with several checks all before it scales one.

@@ -1,54 +1,50 @@
 //! `rialto job ls`: lists the scheduled services.
 
-use jiff::Timestamp;
 use rialto_client::Client;
 use rialto_protocol::api::{ErrorCode, ScheduleRow};
 
 use crate::exit::{Exit, Failure};
+use crate::human;
+use crate::listing::{self, Listing};
 use crate::name::Name;
-use crate::output::{Output, one_line, report};
-use crate::{human, table};
+use crate::output::{Output, one_line};
 
-pub async fn list(client: &Client, out: Output, name: Option<&str>) -> Result<(), Failure> {
+pub async fn list(client: &Client, out: Output, name: Option<&str>, all_namespaces: bool) -> Result<(), Failure> {
     let name = name.map(Name::of);
     if let Some(name) = name {
         name.check(&client.app(name.app).await?.data)?;
     }
-    let answer = match client.schedules().await {
+    let answers = match listing::query(client, all_namespaces, Client::schedules).await {
         // A peer of protocol 3 lacks the route. The list of apps fails if the namespace is what was not found.
         Err(error) if error.code() == Some(ErrorCode::NotFound) && client.apps().await.is_ok() => {
             return Err(Failure::new(Exit::Refused, "this peer's version cannot list schedules").hint("upgrade it"));
         }
-        answer => answer?,
+        answers => answers?,
     };
-    let (now, mut rows) = (answer.as_of, answer.data.schedules);
-    rows.retain(|row| name.is_none_or(|name| name.app == row.app && name.means(&row.service)));
-    if rows.is_empty() {
-        report("no schedules; add `x-rialto.schedule` to a service");
-        return out.data(&rows, String::new);
+    let mut listing = Listing::default();
+    for (namespace, answer) in answers {
+        let mut rows = answer.data.schedules;
+        rows.retain(|row| name.is_none_or(|name| name.app == row.app && name.means(&row.service)));
+        listing.add(namespace.as_deref(), rows, cells);
     }
     let header = ["JOB", "SCHEDULE", "RUNNING", "LAST RUN", "RESULT", "NEXT RUN"];
-    out.data(&rows, || table::table(&header, &[], &rows.iter().map(|row| cells(row, now)).collect::<Vec<_>>()))
+    listing.print(out, &header, &[], "no schedules; add `x-rialto.schedule` to a service")
 }
 
-/// `now` is the peer's clock in Unix milliseconds.
-fn cells(row: &ScheduleRow, now: u64) -> Vec<String> {
+fn cells(row: &ScheduleRow) -> Vec<String> {
     let zone = if row.time_zone == "UTC" { String::new() } else { format!(" ({})", row.time_zone) };
-    let ago = row.last_run.as_ref().and_then(|run| human::age(run.ended_at.as_ref()?, now));
+    let last = row.last_run.as_ref().and_then(|run| run.ended_at.as_deref());
     let result = row.last_run.as_ref().map(|run| match &run.reason {
         _ if run.succeeded => "succeeded".into(),
         Some(reason) => format!("failed ({})", one_line(reason)),
         None => "failed".into(),
     });
-    let next = row.next_run.as_ref().and_then(|at| at.parse::<Timestamp>().ok()).map(|at| {
-        let left = u64::try_from(at.as_millisecond()).unwrap_or(0).saturating_sub(now);
-        format!("{at} (in {})", human::seconds(left.div_ceil(1000)))
-    });
+    let next = row.next_run.as_deref().map(human::time);
     vec![
         format!("{}.{}", row.app, row.service),
         one_line(&format!("{}{zone}", row.cron)),
         row.running.to_string(),
-        ago.map_or("-".into(), |ago| format!("{ago} ago")),
+        last.map_or("-".into(), human::time),
         result.unwrap_or("-".into()),
         next.unwrap_or(if row.stopped { "stopped" } else { "-" }.into()),
     ]
@@ -69,10 +65,10 @@ mod tests {
         }))
         .unwrap();
         assert_eq!(
-            cells(&row, 600_000).join("|"),
-            "shop.report|@hourly (Asia/Tokyo)|0|10m ago|failed (exit code 3)|1970-01-01T01:00:00Z (in 50m)"
+            cells(&row).join("|"),
+            "shop.report|@hourly (Asia/Tokyo)|0|1970-01-01T00:00:00Z|failed (exit code 3)|1970-01-01T01:00:00Z"
         );
         (row.stopped, row.last_run, row.next_run) = (true, None, None);
-        assert_eq!(cells(&row, 0)[3..], ["-", "-", "stopped"]);
+        assert_eq!(cells(&row)[3..], ["-", "-", "stopped"]);
     }
 }

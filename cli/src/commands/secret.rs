@@ -9,28 +9,17 @@ use rialto_protocol::api::{ObjectKind, SecretRow};
 use rialto_protocol::model::volume::SECRET_BYTES_MAX;
 
 use super::in_use::Removal;
-use crate::args::Secret;
+use crate::args::{Secret, SecretValue};
 use crate::exit::{Exit, Failure};
+use crate::listing::{self, Listing};
 use crate::output::{Output, report};
-use crate::table;
+use crate::{human, name};
 
 pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), Failure> {
     match secret {
-        Secret::Set { name, file } => {
-            let set = client.set_secret(&name, &read(&file)?).await?.data;
-            report(match set.changed {
-                true => format!("updated secret {name}"),
-                false => format!("secret {name} is unchanged"),
-            });
-            out.data(&set, String::new)
-        }
-        Secret::Ls => {
-            let secrets = client.secrets().await?.data.secrets;
-            if secrets.is_empty() {
-                report("no secrets yet; add one with `rialto secret create NAME`");
-            }
-            out.data(&secrets, || rows(&secrets))
-        }
+        Secret::Create { value, replace } => store(client, out, value, replace).await,
+        Secret::Set(value) => store(client, out, value, true).await,
+        Secret::Ls { all_namespaces } => list(client, out, all_namespaces).await,
         Secret::Rm { names, yes } => {
             let mut removed = Vec::new();
             for name in names {
@@ -41,6 +30,23 @@ pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), 
             out.data(&removed, String::new)
         }
     }
+}
+
+async fn store(client: &Client, out: Output, value: SecretValue, replace: bool) -> Result<(), Failure> {
+    let SecretValue { name, file } = value;
+    let bytes = read(&file)?;
+    // The old value may be the only key to a backup.
+    if !replace && client.secrets().await?.data.secrets.iter().any(|row| row.name == name) {
+        let failure = Failure::new(Exit::Refused, format!("secret {name} already exists"));
+        return Err(failure.hint("add --replace to overwrite its value, which cannot be undone"));
+    }
+    let set = client.set_secret(&name, &bytes).await?.data;
+    report(match set.changed {
+        true if replace => format!("updated secret {name}"),
+        true => format!("created secret {name}"),
+        false => format!("secret {name} is unchanged"),
+    });
+    out.data(&set, String::new)
 }
 
 /// Reads a secret from a file, or from stdin for `-`.
@@ -70,10 +76,11 @@ pub fn read(file: &Path) -> Result<Vec<u8>, Failure> {
     }
 }
 
-fn rows(secrets: &[SecretRow]) -> String {
-    if secrets.is_empty() {
-        return String::new();
+async fn list(client: &Client, out: Output, all_namespaces: bool) -> Result<(), Failure> {
+    let cells = |row: &SecretRow| vec![row.name.clone(), human::time(&row.set_at), name::services(&row.services)];
+    let mut listing = Listing::default();
+    for (namespace, answer) in listing::query(client, all_namespaces, Client::secrets).await? {
+        listing.add(namespace.as_deref(), answer.data.secrets, cells);
     }
-    let cells = |row: &SecretRow| vec![row.name.clone(), row.set_at.clone(), row.services.join(", ")];
-    table::table(&["NAME", "SET", "SERVICES"], &[], &secrets.iter().map(cells).collect::<Vec<_>>())
+    listing.print(out, &["NAME", "SET", "SERVICES"], &[], "no secrets yet; add one with `rialto secret create NAME`")
 }

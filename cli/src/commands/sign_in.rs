@@ -14,6 +14,7 @@ use super::context::{argument_or_stdin, store};
 use crate::args::{EndpointArgs, SignIn};
 use crate::contexts::Contexts;
 use crate::exit::{Exit, Failure};
+use crate::human;
 use crate::output::{Output, report};
 use crate::peer::{self, variable};
 
@@ -48,7 +49,7 @@ pub async fn login(endpoint: &EndpointArgs, out: Output, options: SignIn) -> Res
     let SignedIn { issued, alternatives, .. } = signed_in;
     context.token = issued.token;
     let (row, is_current) = (issued.row, store(&name, context, true)?);
-    report(format!("signed in as {}, {}, until {}", row.user, SsoAccess::of_token(&row), row.expires_at));
+    report(format!("signed in as {}, {}, until {}", row.user, SsoAccess::of_token(&row), human::time(&row.expires_at)));
     for access in alternatives {
         report(format!("with `--role {}` you would be {access}", access.role));
     }

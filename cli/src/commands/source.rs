@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::wait::retry;
 use crate::args::{Source, SourceSettings, SourceWait};
 use crate::exit::{Exit, Failure, needing_upgrade};
+use crate::listing::{self, Listing};
 use crate::output::{Output, one_line, report};
 use crate::{human, table};
 
@@ -40,10 +41,7 @@ pub async fn source(client: &Client, out: Output, command: Source) -> Result<(),
             report(format!("changed source {}", flags.name));
             follow(client, out, row, &flags.wait).await
         }
-        Source::Ls => {
-            let rows = client.sources().await.map_err(refusal)?.data.sources;
-            out.data(&rows, || list(&rows))
-        }
+        Source::Ls { all_namespaces } => list(client, out, all_namespaces).await,
         Source::Inspect { name } => {
             let row = client.source(&name).await.map_err(refusal)?.data;
             out.data(&row, || details(&row))
@@ -164,7 +162,7 @@ fn followed(spec: &SourceSpec) -> String {
     })
 }
 
-fn list(rows: &[SourceRow]) -> String {
+async fn list(client: &Client, out: Output, all_namespaces: bool) -> Result<(), Failure> {
     let cells = |row: &SourceRow| {
         vec![
             row.spec.name.clone(),
@@ -180,8 +178,12 @@ fn list(rows: &[SourceRow]) -> String {
                 .unwrap_or_default(),
         ]
     };
+    let mut listing = Listing::default();
+    for (namespace, answer) in listing::query(client, all_namespaces, Client::sources).await.map_err(refusal)? {
+        listing.add(namespace.as_deref(), answer.data.sources, cells);
+    }
     let header = ["NAME", "STATE", "COMMIT", "BRANCH", "REPOSITORY", "PROBLEM"];
-    table::table(&header, &["PROBLEM"], &rows.iter().map(cells).collect::<Vec<_>>())
+    listing.print(out, &header, &["PROBLEM"], "no sources yet; see `rialto source create --help`")
 }
 
 fn details(row: &SourceRow) -> String {

@@ -20,7 +20,7 @@ struct RuleRow<'a> {
 
 pub async fn sso(client: &Client, out: Output, command: Sso) -> Result<(), Failure> {
     match command {
-        Sso::Add(options) => add(client, out, options).await,
+        Sso::Create(options) | Sso::Add(options) => add(client, out, options).await,
         Sso::Ls => {
             let providers = client.sso_providers().await.map_err(failure)?.data.providers;
             if providers.is_empty() {
@@ -57,7 +57,7 @@ pub async fn sso(client: &Client, out: Output, command: Sso) -> Result<(), Failu
 
 async fn add(client: &Client, out: Output, options: AddProvider) -> Result<(), Failure> {
     let mut body = SsoProviderBody::default();
-    (body.name, body.replace) = (options.name, options.force);
+    (body.name, body.replace) = (options.name, options.replace);
     (body.spec.issuer, body.spec.ci, body.spec.scopes) = (options.issuer, options.audience.is_some(), options.scopes);
     body.spec.audience = options.audience.or(options.client_id).unwrap_or_default();
     body.spec.root = options.root.as_deref().map(peer::read_certificates).transpose()?;

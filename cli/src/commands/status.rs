@@ -107,7 +107,7 @@ mod tests {
                 "holding back 4 replacements for 44 s: sees 1 of 3; `rialto machine unfreeze` goes now".into(),
                 "DNS: 127.0.0.1:7453 is taken".into(),
             ],
-            refused: BTreeMap::from([("signature".into(), 2), ("malformed".into(), 1)]),
+            refused: BTreeMap::from([("signature".into(), 2), ("malformed".into(), 1), ("mesh_dropped".into(), 111)]),
             subnet: Some("10.208.4.0/22".into()),
             links: vec![LinkRow {
                 machine: "m2".into(),

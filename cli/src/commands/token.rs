@@ -12,7 +12,7 @@ use super::ids::short;
 use crate::args::{ConnectOptions, Token, TokenCreate};
 use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::output::{Output, report};
-use crate::table;
+use crate::{human, table};
 
 /// How long [`explain_closed`] waits for the peer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ async fn create(client: &Client, out: Output, options: TokenCreate) -> Result<()
     let (issued, row) = (&answer.data, &answer.data.row);
     let requested = answer.as_of.saturating_add(options.ttl.as_millis() as u64);
     if row.parent.is_some() && row.expires_at < rfc3339(requested.saturating_sub(SHORTENED_MS)) {
-        report(format!("the new token expires together with your own, at {}", row.expires_at));
+        report(format!("the new token expires together with your own, at {}", human::time(&row.expires_at)));
     }
     let Some(template) = template else { return out.data(issued, || issued.token.clone()) };
     let text = context::connect_string(template, &issued.token)?;
@@ -70,7 +70,7 @@ pub async fn whoami(client: &Client, out: Output) -> Result<(), Failure> {
         let (role, namespaces) = access(me.cluster_admin, me.role, &me.namespaces);
         let mut pairs = vec![("User", me.user.clone()), ("Role", role), ("Namespaces", namespaces)];
         pairs.extend(me.token_id.as_deref().map(|id| ("Token", short(id).into())));
-        pairs.extend(me.expires_at.clone().map(|at| ("Expires", at)));
+        pairs.extend(me.expires_at.as_deref().map(|at| ("Expires", human::time(at))));
         table::pairs(&pairs)
     })
 }
@@ -105,7 +105,7 @@ fn rows(tokens: &[TokenRow]) -> String {
     let cells = |row: &TokenRow| {
         let (role, namespaces) = access(row.cluster_admin, row.role, &row.namespaces);
         let TokenRow { user, state, expires_at, created_by, issuer, .. } = row.clone();
-        vec![short(&row.id).into(), user, role, namespaces, state, expires_at, created_by, issuer]
+        vec![short(&row.id).into(), user, role, namespaces, state, human::time(&expires_at), created_by, issuer]
     };
     let header = ["ID", "USER", "ROLE", "NAMESPACES", "STATE", "EXPIRES", "CREATED BY", "SIGNED BY"];
     table::table(&header, &[], &tokens.iter().map(cells).collect::<Vec<_>>())

@@ -12,20 +12,21 @@ use rialto_operations::upgrade::{
 use rialto_protocol::api::ErrorCode;
 use tokio::time::{Instant, sleep};
 
+use super::deadline::follow_within;
 use super::image::import::stream;
 use crate::args::{Upgrade, UpgradeAction};
 use crate::exit::{Exit, Failure, is_unknown_route};
 use crate::output::{Output, one_line, report};
-use crate::table;
+use crate::{human, table};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the peer may be away. It restarts too, and a new version that hangs is replaced after 50 s.
 const OUTAGE_MAX: Duration = Duration::from_secs(180);
 
 pub async fn upgrade(client: &Client, out: Output, upgrade: Upgrade) -> Result<(), Failure> {
-    let (status, waits) = match upgrade.action {
+    let (status, waits, timeout) = match upgrade.action {
         Some(_) if !upgrade.packages.is_empty() => return Err(Failure::usage("give either packages or a subcommand")),
-        Some(UpgradeAction::Status { wait }) => (current(client).await?, wait),
+        Some(UpgradeAction::Status { wait, timeout }) => (current(client).await?, wait, timeout),
         Some(UpgradeAction::Cancel) => {
             let (before, after) = (current(client).await?, client.cancel_upgrade().await?.data);
             report(match before.state.as_str() {
@@ -34,12 +35,12 @@ pub async fn upgrade(client: &Client, out: Output, upgrade: Upgrade) -> Result<(
             });
             return out.data(&after, String::new);
         }
-        None => (start(client, &upgrade).await?, !upgrade.detach),
+        None => (start(client, &upgrade).await?, !upgrade.detach, upgrade.timeout),
     };
     if !waits || status.id.is_none() {
         return out.data(&status, || details(&status));
     }
-    let status = follow(client, status).await?;
+    let status = follow_within(timeout, "rialto upgrade status", follow(client, status)).await?;
     if status.state == "complete" {
         report("the upgrade is complete");
         return out.data(&status, || machines(&status));
@@ -139,6 +140,7 @@ fn details(status: &UpgradeStatus) -> String {
         return "no upgrade has been started".into();
     };
     let state = status.detail.as_ref().map_or(status.state.clone(), |detail| format!("{}: {detail}", status.state));
+    let at = human::time(at);
     let pairs = [("state", state), ("packages", status.packages.join(", ")), ("started", format!("{at} by {user}"))];
     format!("{}\n{}", table::pairs(&pairs), machines(status))
 }

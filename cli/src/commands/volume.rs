@@ -13,18 +13,14 @@ use super::in_use::Removal;
 use super::volume_snapshots;
 use crate::args::{OneVolume, Volume};
 use crate::exit::Failure;
+use crate::listing::{self, Listing};
 use crate::output::{Output, report};
-use crate::{human, prompt, table};
+use crate::{human, name, prompt};
 
 pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), Failure> {
     match volume {
-        Volume::Ls => {
-            let volumes = client.volume_list().await?.data.volumes;
-            if volumes.is_empty() {
-                report("no volumes yet; declare them under `volumes:` in a Compose file");
-            }
-            out.data(&volumes, || rows(&volumes))
-        }
+        Volume::Ls { moves: true, .. } | Volume::Moves => super::volume_move::list(client, out).await,
+        Volume::Ls { all_namespaces, .. } => list(client, out, all_namespaces).await,
         Volume::Inspect(OneVolume { name, machine }) => {
             let row = client.volume(&name, machine.as_deref()).await?.data;
             let listed = client.volume_list().await?.data.volumes.into_iter().find(|volume| volume.row.id == row.id);
@@ -55,9 +51,12 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
             out.data(&removed, String::new)
         }
         Volume::Move(arguments) => super::volume_move::move_volume(client, out, arguments).await,
-        Volume::Moves => super::volume_move::list(client, out).await,
         Volume::Promote(arguments) => super::volume_copies::promote(client, out, arguments).await,
-        Volume::Scrub { name, detach } => super::volume_copies::scrub(client, out, &name, detach).await,
+        Volume::Cancel { name } => super::volume_move::cancel(client, out, &name).await,
+        Volume::Scrub { name, detach, timeout } => {
+            let scrub = super::volume_copies::scrub(client, out, &name, detach);
+            super::deadline::follow_within(timeout, &format!("rialto volume inspect {name}"), scrub).await
+        }
         Volume::Release { name, yes } => {
             Removal::of(ObjectKind::Volume, &name).warn(client).await?;
             if prompt::is_interactive() && !yes {
@@ -78,7 +77,7 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
             out.data(&row, String::new)
         }
         Volume::Backup { volume, now: true, .. } => super::volume_backups::back_up(client, out, &volume.name).await,
-        Volume::Backup { volume, file, .. } => backup(client, &volume, &file).await,
+        Volume::Export { volume, file } | Volume::Backup { volume, file, .. } => backup(client, &volume, &file).await,
         Volume::Backups { name } => super::volume_backups::list(client, out, &name).await,
         Volume::Dump { name, from } => super::volume_backups::dump(client, &name, &from).await,
         Volume::Snapshot { name, delete } if delete.is_empty() => volume_snapshots::take(client, out, &name).await,
@@ -142,18 +141,22 @@ const COLUMNS: &[Column] = &[
     ("COPIES", |volume| volume.mirror.as_ref().map(MirrorStatus::copies_text)),
     ("BACKUP", |volume| volume.backup.as_ref().map(super::volume_backups::summary)),
     ("SNAPSHOTS", |volume| volume.snapshots.as_ref().map(volume_snapshots::summary)),
-    ("SERVICES", |volume| Some(volume.row.services.join(", "))),
+    ("SERVICES", |volume| Some(name::services(&volume.row.services))),
 ];
 
-fn rows(volumes: &[VolumeDetails]) -> String {
-    if volumes.is_empty() {
-        return String::new();
-    }
-    let is_used = |(_, cell): &&Column| volumes.iter().any(|volume| cell(volume).is_some());
+async fn list(client: &Client, out: Output, all_namespaces: bool) -> Result<(), Failure> {
+    let answers = listing::query(client, all_namespaces, Client::volume_list).await?;
+    let volumes = || answers.iter().flat_map(|(_, answer)| &answer.data.volumes);
+    let is_used = |(_, cell): &&Column| volumes().any(|volume| cell(volume).is_some());
     let columns: Vec<&Column> = COLUMNS.iter().filter(is_used).collect();
     let titles: Vec<&str> = columns.iter().map(|(title, _)| *title).collect();
-    let cells = |volume| columns.iter().map(|(_, cell)| cell(volume).unwrap_or_else(|| "-".into())).collect();
-    table::table(&titles, &[], &volumes.iter().map(cells).collect::<Vec<Vec<String>>>())
+    let cells =
+        |volume: &VolumeDetails| columns.iter().map(|(_, cell)| cell(volume).unwrap_or_else(|| "-".into())).collect();
+    let mut listing = Listing::default();
+    for (namespace, answer) in answers {
+        listing.add(namespace.as_deref(), answer.data.volumes, cells);
+    }
+    listing.print(out, &titles, &[], "no volumes yet; declare them under `volumes:` in a Compose file")
 }
 
 fn inspected(row: &VolumeRow, mirror: Option<&MirrorStatus>) -> String {
@@ -162,8 +165,8 @@ fn inspected(row: &VolumeRow, mirror: Option<&MirrorStatus>) -> String {
         format!("id        {}", row.id),
         format!("machine   {}", row.machine),
         format!("state     {}", mirror.map_or(state(row), |mirror| &mirror.state)),
-        format!("created   {}", row.made_at),
-        format!("services  {}", if row.services.is_empty() { "none".into() } else { row.services.join(", ") }),
+        format!("created   {}", human::time(&row.made_at)),
+        format!("services  {}", if row.services.is_empty() { "none".into() } else { name::services(&row.services) }),
     ];
     if let (Some(bytes), Some(files)) = (row.bytes, row.files) {
         lines.push(format!("size      {} in {}", human::bytes(bytes), human::count(files, "file")));

@@ -1,4 +1,4 @@
-//! `rialto backups create --volume`, `backups` and `dump`: the backups of a volume in its restic repository.
+//! Takes, lists and reads the backups of a volume in its restic repository.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -82,7 +82,7 @@ pub async fn list(client: &Client, out: Output, name: &str) -> Result<(), Failur
     let row = |backup: &VolumeBackupRow| {
         vec![
             backup.id.clone(),
-            backup.taken_at.clone(),
+            human::time(&backup.taken_at),
             human::age(&backup.taken_at, answer.as_of).unwrap_or_default(),
             if backup.dump { "dump" } else { "files" }.into(),
             backup.bytes.map(human::bytes).unwrap_or_default(),
@@ -111,9 +111,9 @@ pub async fn dump(client: &Client, name: &str, id: &str) -> Result<(), Failure> 
     Ok(io::stdout().flush().map_err(unwritable)?)
 }
 
-/// The age and the state of a volume's backup, such as `3h ago (failed)`.
+/// The age and the state of a volume's backup, such as `3h old (failed)`.
 pub fn summary(backup: &VolumeBackupStatus) -> String {
-    let age = backup.age_ms.map_or("none yet".into(), |ms| format!("{} ago", human::seconds(ms / 1_000)));
+    let age = backup.age_ms.map_or("none yet".into(), |ms| format!("{} old", human::seconds(ms / 1_000)));
     let states = [(backup.running, "running"), (backup.failed, "failed"), (backup.overdue, "overdue")];
     let states: Vec<&str> = states.into_iter().filter(|(applies, _)| *applies).map(|(_, state)| state).collect();
     if states.is_empty() { age } else { format!("{age} ({})", states.join(", ")) }
@@ -144,6 +144,6 @@ mod tests {
         let mut backup = VolumeBackupStatus::default();
         assert_eq!(summary(&backup), "none yet");
         (backup.age_ms, backup.failed, backup.overdue) = (Some(3 * 3_600_000), true, true);
-        assert_eq!(summary(&backup), "3h ago (failed, overdue)");
+        assert_eq!(summary(&backup), "3h old (failed, overdue)");
     }
 }

@@ -125,7 +125,7 @@ fn copy_line(copy: &CopyRow) -> String {
     parts.extend(copy.scrub.as_ref().map(|scrub| match scrub.percent {
         100.. => format!(
             "scrubbed at {}, {} repaired, {} damaged",
-            scrub.began_at,
+            human::time(&scrub.began_at),
             human::count(scrub.repaired, "block"),
             scrub.damaged
         ),

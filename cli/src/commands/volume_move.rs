@@ -7,6 +7,7 @@ use indicatif::ProgressBar;
 use rialto_client::Client;
 use rialto_protocol::api::{ErrorCode, MoveState, VolumeDetails, VolumeMoveRow, VolumeRow};
 
+use super::deadline::follow_within;
 use super::deploy::paths::progress_bar;
 use crate::args::MoveVolume;
 use crate::exit::{Exit, Failure};
@@ -21,17 +22,21 @@ const RETRY_TIME: Duration = Duration::from_secs(15);
 const ACTIVE: [&str; 3] = ["here", "down", rialto_protocol::api::VOLUME_MISSING];
 
 pub async fn move_volume(client: &Client, out: Output, arguments: MoveVolume) -> Result<(), Failure> {
-    let MoveVolume { name, to, detach, cancel } = arguments;
-    let row = if cancel {
-        let row = client.cancel_move(&current_move(client, &name).await?.id).await?.data;
-        report(format!("cancelled the move of {}; it stays on {}", row.volumes.join(", "), row.from));
-        row
-    } else {
-        let volumes = client.volume_list().await?.data.volumes;
-        let row = client.move_volume(&name, to.as_deref()).await?.data;
-        announce(&row, &volumes);
-        if detach { row } else { follow(client, row).await? }
-    };
+    let MoveVolume { name, to, detach, timeout, cancel: is_cancel } = arguments;
+    if is_cancel {
+        return cancel(client, out, &name).await;
+    }
+    let volumes = client.volume_list().await?.data.volumes;
+    let row = client.move_volume(&name, to.as_deref()).await?.data;
+    announce(&row, &volumes);
+    let row =
+        if detach { row } else { follow_within(timeout, "rialto volume ls --moves", follow(client, row)).await? };
+    out.data(&row, String::new)
+}
+
+pub async fn cancel(client: &Client, out: Output, name: &str) -> Result<(), Failure> {
+    let row = client.cancel_move(&current_move(client, name).await?.id).await?.data;
+    report(format!("cancelled the move of {}; it stays on {}", row.volumes.join(", "), row.from));
     out.data(&row, String::new)
 }
 

@@ -1,4 +1,4 @@
-//! `rialto snapshot create`, `snapshots` and `restore --from`.
+//! `rialto snapshot` and `rialto volume restore --from`.
 
 use std::time::{Duration, Instant};
 
@@ -6,6 +6,7 @@ use rialto_client::{Client, Error, Lines};
 use rialto_protocol::api::{RestoreBody, SnapshotRow, SnapshotSummary, TransferLine};
 
 use super::deploy::paths::progress_bar;
+use crate::args::Snapshot;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, one_line, report};
 use crate::{human, table};
@@ -15,6 +16,14 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the connected peer may take to learn of a change, and the interval between lookups.
 const SPREAD_TIME: Duration = Duration::from_secs(10);
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(50);
+
+pub async fn snapshot(client: &Client, out: Output, command: Snapshot) -> Result<(), Failure> {
+    match command {
+        Snapshot::Create { volume } => take(client, out, &volume).await,
+        Snapshot::Ls { volume } => list(client, out, &volume).await,
+        Snapshot::Rm { volume, ids } => delete(client, out, &volume, &ids).await,
+    }
+}
 
 pub async fn take(client: &Client, out: Output, name: &str) -> Result<(), Failure> {
     let Some(TransferLine::Snapshot(row)) = follow(client.take_snapshot(name).await?, name).await? else {
@@ -46,7 +55,7 @@ pub async fn list(client: &Client, out: Output, name: &str) -> Result<(), Failur
     let cells = |row: &SnapshotRow| {
         let age = human::age(&row.taken_at, listed.as_of).unwrap_or_default();
         let note = if row.is_given_up { "of a released volume" } else { "" };
-        let (taken, size) = (row.taken_at.clone(), human::bytes(row.bytes));
+        let (taken, size) = (human::time(&row.taken_at), human::bytes(row.bytes));
         vec![row.id.clone(), taken, age, row.origin.clone(), size, row.machine.clone(), note.into()]
     };
     let header = ["ID", "TAKEN", "AGE", "ORIGIN", "SPACE", "MACHINE", "NOTE"];

@@ -157,7 +157,7 @@ async fn request(client: &Client, name: Name<'_>, until: Until, at_most: Duratio
     }
 }
 
-fn is_failed(row: &TaskRow) -> bool {
+pub fn is_failed(row: &TaskRow) -> bool {
     row.state == "failed" || row.exit_code.is_some_and(|code| code != 0)
 }
 

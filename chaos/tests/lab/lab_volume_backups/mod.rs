@@ -94,7 +94,7 @@ fn a_volume_is_backed_up_by_default_and_restored_after_the_loss_of_its_machine()
     first.done(&["namespace", "set", "team", "--allow", &format!("bind={to}/team/*")]).unwrap();
     back_up_until(first, "team", "media", |output| output.code == 0);
     wait_for_output("the age", first, &["status"], |out| {
-        out.stdout.contains("s ago") && !out.stdout.contains("failed")
+        out.stdout.contains("s old") && !out.stdout.contains("failed")
     });
 
     set_secret(&lab, "team", "RESTIC_PASSWORD=mistaken\n");

@@ -242,6 +242,15 @@ mod tests {
     }
 
     #[test]
+    fn the_heading_of_errors_names_the_file_that_has_them() {
+        let problems = |file| rialto_protocol::compose::parse("services: {a: {image: a, imgae: a}}", file).unwrap_err();
+        let heading = |problems: &[Problem]| refused("compose.yaml", problems).message;
+        assert!(heading(&problems("more.yaml")).starts_with("more.yaml has 1 error\n"));
+        let of_both = [problems("compose.yaml"), problems("more.yaml")].concat();
+        assert!(heading(&of_both).starts_with("the project has 2 errors\n"));
+    }
+
+    #[test]
     fn a_utf_16_file_is_read_and_the_flag_sets_the_project_variable() {
         let root = tempfile::tempdir().unwrap();
         let text = "\u{feff}services: {web: {image: host, user: größe-$COMPOSE_PROJECT_NAME}}";

@@ -100,7 +100,7 @@ impl RolloutTracker {
         let message = format!("cannot update {service}: {}", one_line(reason));
         Some(Failure::new(Exit::Failed, message).hint(format!(
             "the old tasks keep running and the cluster keeps trying; fix the cause, or undo the change with `rialto \
-             rollout rollback {service}`"
+             rollback {service}`"
         )))
     }
 

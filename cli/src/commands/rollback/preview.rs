@@ -43,7 +43,7 @@ pub async fn confirm(
     if options.to.is_none() {
         let last = super::changes(history).next().map(|change| change.kind);
         if matches!(last, Some(ChangeKind::Rollback | ChangeKind::ServiceRollback)) {
-            report("warning: the last change was a rollback, and this undoes it; --to selects a fixed revision");
+            report("warning: the last change was a rollback, and this undoes it; --revision selects a fixed revision");
             needs_consent = true;
         }
         if let Some(earlier) = before_the_last_deploy(history).filter(|_| last == Some(ChangeKind::Scale)) {

@@ -6,7 +6,7 @@ use rialto_client::{Client, Error};
 use rialto_protocol::api::{AcmeBody, AcmeStatus, CertificateRenewal, ErrorCode, ExternalAccount, RouteRow, listed};
 use rialto_protocol::model::certificate::AcmePolicy;
 
-use crate::args::Acme;
+use crate::args::{AcmeAccount, AcmeAction};
 use crate::commands::context::argument_or_stdin;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, one_line, report};
@@ -20,23 +20,27 @@ const DIRECTORIES: [(&str, &str); 3] = [
 ];
 const ENABLE: &str = "rialto route acme enable --directory letsencrypt --contact MAIL --agree-terms";
 
-pub async fn acme(client: &Client, out: Output, options: Acme) -> Result<(), Failure> {
-    if options.disable {
-        let answer = client.disable_acme().await.map_err(refusal)?;
-        report("disabled ACME; the certificates stay, but are not renewed");
-        return out.data(&answer, String::new);
-    }
-    let key_id = options.eab_key_id.clone();
-    let (is_retry, mut policy) = (options.retry, policy_of(options)?);
-    if is_retry {
-        let off = || Failure::new(Exit::Failed, "ACME is off").hint(format!("run `{ENABLE}`"));
-        policy = Some(client.acme().await.map_err(refusal)?.data.policy.ok_or_else(off)?);
-    }
-    let Some(policy) = policy else {
-        let answer = client.acme().await.map_err(refusal)?;
-        return out.data(&answer, || shown(&answer.data));
+pub async fn acme(client: &Client, out: Output, action: AcmeAction) -> Result<(), Failure> {
+    let (policy, key_id, done) = match action {
+        AcmeAction::Status => {
+            let answer = client.acme().await.map_err(refusal)?;
+            return out.data(&answer, || shown(&answer.data));
+        }
+        AcmeAction::Disable => {
+            let answer = client.disable_acme().await.map_err(refusal)?;
+            report("disabled ACME; the certificates stay, but are not renewed");
+            return out.data(&answer, String::new);
+        }
+        AcmeAction::Retry => {
+            let off = || Failure::new(Exit::Failed, "ACME is off").hint(format!("run `{ENABLE}`"));
+            let policy = client.acme().await.map_err(refusal)?.data.policy.ok_or_else(off)?;
+            (policy, None, "retrying the failed orders at")
+        }
+        AcmeAction::Enable(account) => {
+            let key_id = account.eab_key_id.clone();
+            (policy_of(account)?, key_id, "enabled ACME with")
+        }
     };
-    let done = if is_retry { "retrying the failed orders at" } else { "enabled ACME with" };
     let done = format!("{done} {}; `rialto route ls` shows the certificates", one_line(&policy.directory));
     let mut body = AcmeBody::new(policy, true);
     if let Some(key_id) = key_id {
@@ -47,9 +51,9 @@ pub async fn acme(client: &Client, out: Output, options: Acme) -> Result<(), Fai
     out.data(&answer, String::new)
 }
 
-/// The policy that the options state, if any.
-fn policy_of(options: Acme) -> Result<Option<AcmePolicy>, Failure> {
-    let Some((directory, contact)) = options.directory.zip(options.contact) else { return Ok(None) };
+fn policy_of(options: AcmeAccount) -> Result<AcmePolicy, Failure> {
+    let (directory, contact) =
+        options.directory.zip(options.contact).ok_or_else(|| Failure::usage("ACME needs --directory and --contact"))?;
     let directory = DIRECTORIES.iter().find(|(name, _)| *name == directory).map_or(directory, |(_, url)| (*url).into());
     let root = options.root.as_deref().map(peer::read_certificates).transpose()?;
     let policy = AcmePolicy::new(directory, contact, root);
@@ -60,7 +64,7 @@ fn policy_of(options: Acme) -> Result<Option<AcmePolicy>, Failure> {
         let failure = Failure::usage("ACME needs your consent to the authority's terms of service");
         return Err(failure.hint(format!("read those that {} links to, and add --agree-terms", policy.directory)));
     }
-    Ok(Some(policy))
+    Ok(policy)
 }
 
 fn shown(status: &AcmeStatus) -> String {
@@ -120,7 +124,7 @@ mod tests {
     fn a_policy_needs_consent_and_may_name_its_directory() {
         let options = |directory: &str, agree_terms| {
             let (directory, contact) = (Some(directory.into()), Some("ada@example.com".into()));
-            policy_of(Acme { directory, contact, agree_terms, ..Acme::default() }).ok().flatten()
+            policy_of(AcmeAccount { directory, contact, agree_terms, ..AcmeAccount::default() }).ok()
         };
         assert_eq!(options("letsencrypt", true).unwrap().directory, DIRECTORIES[0].1);
         assert_eq!((options("letsencrypt", false), options("pebble", true)), (None, None));

@@ -1,4 +1,4 @@
-//! `rialto route config`: shows and changes the cluster's settings for routes.
+//! `rialto route status` and `rialto route update`: show and change the cluster's settings for routes.
 
 use rialto_client::Client;
 use rialto_protocol::model::route::RouteSettingsChange;

@@ -2,58 +2,26 @@
 
 use std::collections::BTreeSet;
 
-use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
-use rialto_client::{Client, Error};
-use rialto_protocol::api::{Envelope, ErrorCode, RouteCertificate, RouteList, RouteRow};
-use serde_json::json;
+use rialto_client::Client;
+use rialto_protocol::api::{RouteCertificate, RouteRow};
 
 use crate::exit::Failure;
+use crate::human;
+use crate::listing::{self, Listing};
 use crate::output::{Output, one_line, report};
-use crate::{human, table};
 
-const HEADER: [&str; 10] =
-    ["NAMESPACE", "URL", "SERVICE", "STATE", "CERTIFICATE", "REQ/S", "5XX", "P50", "P99", "NOTE"];
-/// The number of namespaces that are queried at once. Each query reaches every machine.
-const QUERIES_MAX: usize = 4;
-
-/// The routes of a namespace, with its name if the command lists several.
-type Answer = (Option<String>, Envelope<RouteList>);
+const HEADER: [&str; 9] = ["URL", "SERVICE", "STATE", "CERTIFICATE", "REQ/S", "5XX", "P50", "P99", "NOTE"];
 
 pub async fn ls(client: &Client, out: Output, all_namespaces: bool) -> Result<(), Failure> {
-    let answers = if all_namespaces { of_all_namespaces(client).await? } else { vec![(None, client.routes().await?)] };
+    let answers = listing::query(client, all_namespaces, Client::routes).await?;
     let remarks: BTreeSet<&String> = answers.iter().flat_map(|(_, answer)| &answer.data.remarks).collect();
     remarks.into_iter().for_each(|remark| report(one_line(remark)));
-    let (mut objects, mut lines) = (Vec::new(), Vec::new());
-    for (namespace, answer) in &answers {
-        for row in &answer.data.routes {
-            let mut object = json!(row);
-            if let Some(namespace) = namespace {
-                object["namespace"] = json!(namespace);
-            }
-            objects.push(object);
-            lines.push([vec![namespace.clone().unwrap_or_default()], cells(row, answer.as_of)].concat());
-        }
+    let mut listing = Listing::default();
+    for (namespace, answer) in answers {
+        listing.add(namespace.as_deref(), answer.data.routes, |row| cells(row, answer.as_of));
     }
-    if lines.is_empty() {
-        report("no routes yet; add `x-rialto: {routes: [HOST]}` to a service");
-        return out.data(&objects, String::new);
-    }
-    out.data(&objects, || table::table(&HEADER, &["NAMESPACE", "NOTE"], &lines))
-}
-
-async fn of_all_namespaces(client: &Client) -> Result<Vec<Answer>, Error> {
-    let namespaces = client.namespaces().await?.data.namespaces;
-    let queries = namespaces.into_iter().map(|namespace| async move {
-        let answer = client.clone().with_namespace(&namespace.name).routes().await;
-        match answer {
-            // The namespace was removed in the meantime.
-            Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(None),
-            answer => Ok::<_, Error>(Some((Some(namespace.name), answer?))),
-        }
-    });
-    let answers: Vec<_> = stream::iter(queries).buffered(QUERIES_MAX).try_collect().await?;
-    Ok(answers.into_iter().flatten().collect())
+    listing.print(out, &HEADER, &["NOTE"], "no routes yet; add `x-rialto: {routes: [HOST]}` to a service")
 }
 
 fn cells(row: &RouteRow, now: u64) -> Vec<String> {
@@ -100,6 +68,8 @@ fn rounded(value: f64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn shown(certificate: serde_json::Value, traffic: serde_json::Value) -> String {

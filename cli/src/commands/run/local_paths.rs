@@ -50,7 +50,7 @@ pub async fn transfer(client: &Client, app: &str, spec: AppSpec) -> Result<AppSp
             let name = own.of(app);
             report(format!(
                 "note: the task writes {} to the volume {name}, not to your computer; fetch it with `rialto volume \
-                 backup {name}` and delete it with `rialto volume rm {name}`, or mount the path with :ro",
+                 export {name}` and delete it with `rialto volume rm {name}`, or mount the path with :ro",
                 volume.path
             ));
         }

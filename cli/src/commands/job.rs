@@ -1,0 +1,53 @@
+//! `rialto job`: lists schedules, and starts a run of a batch service.
+
+use std::time::Duration;
+
+use rialto_client::{Client, new_change};
+use rialto_protocol::api::{TaskRow, has_ended, present};
+use rialto_protocol::steward::array;
+use tokio::time::sleep;
+
+use super::deadline::follow_within;
+use super::ps::state;
+use super::schedules;
+use super::wait::{is_failed, retry};
+use crate::args::Job;
+use crate::exit::{Exit, Failure};
+use crate::name::Name;
+use crate::output::{Output, report};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub async fn job(client: &Client, out: Output, job: Job) -> Result<Exit, Failure> {
+    let dispatch = match job {
+        Job::Dispatch(dispatch) => dispatch,
+        Job::Ls { name, all_namespaces } => {
+            return schedules::list(client, out, name.as_deref(), all_namespaces).await.map(|()| Exit::Done);
+        }
+    };
+    let Some((app, service)) = dispatch.name.split_once('.') else {
+        return Err(Failure::usage(format!("'{}' is not a service", dispatch.name)).hint("expected APP.SERVICE"));
+    };
+    let change = new_change();
+    let run = array::run_name(&change);
+    let changed = client.dispatch(app, service, change).await?.data;
+    report(format!("dispatched {app}.{service}.{run}; see `rialto logs {app}.{service}`"));
+    out.data(&changed, String::new)?;
+    let Some(limit) = dispatch.waiting.limit() else { return Ok(Exit::Done) };
+    let listing = format!("rialto ps {app}.{service}");
+    follow_within(Some(limit), &listing, wait_for(client, Name::of(&dispatch.name), &run)).await
+}
+
+/// Waits until the tasks of one run have ended. The service's other runs do not matter.
+async fn wait_for(client: &Client, name: Name<'_>, run: &str) -> Result<Exit, Failure> {
+    loop {
+        let rows = retry(async || client.tasks(Some(name.whole), true).await).await?.data.tasks;
+        let is_of_run = |row: &&TaskRow| array::parts(&row.slot).0 == Some(run);
+        let tasks: Vec<&TaskRow> = present(&rows).into_values().filter(is_of_run).collect();
+        if !tasks.is_empty() && tasks.iter().all(|row| has_ended(row)) {
+            tasks.iter().for_each(|row| report(format!("{} {}", row.task, state(row))));
+            return Ok(if tasks.iter().any(|row| is_failed(row)) { Exit::Failed } else { Exit::Done });
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
