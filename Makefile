@@ -1,6 +1,7 @@
 # make build        rialtod and its link rialto in target/release, with the shipping profile
 # make install      copy them and the systemd unit into /usr/local: make build && sudo make install
 # make deb          a Debian package of them in target/deb (ARCH=arm64 cross-builds)
+# make dist         the files of a release in target/dist: package, archive, CLI alone, wheel and checksums (ARCH too)
 # make demo         three machines in network namespaces, an app, a machine failure and the replacement (KEEP=1 keeps them)
 #
 # make check        the inner loop: format, lint, unit tests and the simulator's first seeds
@@ -11,7 +12,7 @@
 # make lab          only the lab tests
 # make examples     the examples on real peers, except the small ones of make test
 # make upgrade      upgrade a cluster from each release under load, one peer at a time (RELEASES names some in compat/releases)
-# make package-test the package and `cargo install` on a clean Debian root, and the arm64 package under emulation
+# make package-test the package, the archive and `cargo install` on a clean Debian root, and the arm64 package under emulation
 # make macos        type-check the CLI for macOS
 # make guest        cgroup v2, AppArmor and NFS, in a virtual machine (GUEST_ACCEL=kvm if available)
 # make guest-hosts  firewalld, ufw, dnsmasq and Docker beside a peer, in a virtual machine with Debian
@@ -44,9 +45,12 @@ verify = python3 -B scripts/checks/verify.py
 # The Rust target of ARCH, and the directory of its programs.
 triple = $(shell scripts/cross $(ARCH) target)
 programs = $(if $(filter $(NATIVE_ARCH),$(ARCH)),$(TARGET),$(TARGET_DIR)/$(triple)/release)
+cargo-for-arch = $(if $(filter $(NATIVE_ARCH),$(ARCH)),cargo,scripts/cross $(ARCH) cargo)
+setup-arch = $(if $(filter $(NATIVE_ARCH),$(ARCH)),setup-build,setup-cross)
 
 .PHONY: build install demo check test lab examples upgrade guest fuzz faults model soak bench bench-locks openb yardstick size
-.PHONY: deb guest-hosts guest-volumes macos package-test foreign-package-test verify setup setup-build setup-demo clean
+.PHONY: deb dist guest-hosts guest-volumes macos package-test foreign-package-test verify setup setup-build setup-cross
+.PHONY: setup-demo clean
 
 build: setup-build
 	cargo build --release -p rialto-node
@@ -60,16 +64,21 @@ install:
 	install -D -m 644 packaging/rialtod.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod.service
 	install -D -m 644 packaging/rialtod-tasks.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod-tasks.service
 
-deb: setup-build
-ifeq ($(ARCH),$(NATIVE_ARCH))
-	cargo build --locked --release -p rialto-node
-else
-	@scripts/setup cross $(ARCH)
-	scripts/cross $(ARCH) cargo build --locked --release -p rialto-node
-endif
+deb: $(setup-arch)
+	$(cargo-for-arch) build --locked --release -p rialto-node
 	$(call link-cli,$(programs))
 	scripts/third-party-licenses $(triple) >$(programs)/third-party-licenses
 	scripts/build-deb --arch $(ARCH) --licenses $(programs)/third-party-licenses $(programs) $(DEB_DIR)
+
+# rialto-node depends on rialto-cli, so this compiles the same crates as `make build`. Cargo writes the CLI alone to the
+# name of the link, so it is kept as rialto-cli.
+dist: $(setup-arch)
+	@scripts/setup dist
+	$(cargo-for-arch) build --locked --release -p rialto-node -p rialto-cli
+	ln -f $(programs)/rialto $(programs)/rialto-cli
+	$(call link-cli,$(programs))
+	scripts/third-party-licenses $(triple) >$(programs)/third-party-licenses
+	scripts/build-dist --arch $(ARCH) --licenses $(programs)/third-party-licenses $(programs) $(TARGET_DIR)/dist
 
 demo: setup-demo
 	cargo build --profile demo --no-default-features -p rialto-node -p rialto-chaos --bin rialtod --bin demo
@@ -162,6 +171,9 @@ setup:
 
 setup-build:
 	@scripts/setup build
+
+setup-cross:
+	@scripts/setup cross $(ARCH)
 
 setup-demo:
 	@scripts/setup demo
