@@ -7,7 +7,7 @@ use rialto_client::Client;
 use rialto_protocol::api::MachineRow;
 use tokio::time::{sleep, timeout};
 
-use super::package;
+use super::package::{self, Format};
 use super::remote::Remote;
 use crate::args::AddMachine;
 use crate::exit::{Exit, Failure};
@@ -27,6 +27,7 @@ pub async fn add(client: &Client, out: Output, add: &AddMachine) -> Result<(), F
     client.doctor().await?;
     let mut remote = Remote::connect(add).await?;
     let architecture = remote.expect("architecture").await?;
+    let format = if remote.expect("format").await? == "deb" { Format::Debian } else { Format::Archive };
     let (state, listing) = remote.response().await?;
     // A peer that is not running lists nothing. `rialtod join` then decides from its data directory.
     let theirs: Vec<MachineRow> = serde_json::from_str(&listing).unwrap_or_default();
@@ -35,7 +36,7 @@ pub async fn add(client: &Client, out: Output, add: &AddMachine) -> Result<(), F
         Some(id) => id,
         None => {
             if state == "absent" || add.package.is_some() {
-                let file = package::find(add.package.as_deref(), &architecture)?;
+                let file = package::find(add.package.as_deref(), format, &architecture)?;
                 report(format!("installing {} on {destination}", file.display()));
                 remote.install(&file).await?;
             }

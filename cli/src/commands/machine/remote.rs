@@ -66,7 +66,7 @@ impl Remote {
         Ok(remote)
     }
 
-    /// Sends a package and waits until it is installed.
+    /// Sends a Debian package or an archive, and waits until it is installed.
     pub async fn install(&mut self, package: &Path) -> Result<(), Failure> {
         let unreadable =
             |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot read {}: {error}", package.display()));

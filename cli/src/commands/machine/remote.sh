@@ -1,8 +1,8 @@
 #!/bin/sh
 # Runs as root on a new machine, for `rialto machine add`.
 #
-# It reads one request per line from standard input: `install BYTES`, followed by the package, `join TOKEN` or
-# `trust KEY`. Each response is a line that starts with @rialto. All other output explains a failure.
+# It reads one request per line from standard input: `install BYTES`, followed by the Debian package or the archive,
+# `join TOKEN` or `trust KEY`. Each response is a line that starts with @rialto. All other output explains a failure.
 # Only built-in commands handle the token, so it never appears in a command line.
 set -u
 umask 022
@@ -50,10 +50,31 @@ apt_get() { apt-get -q -y -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-
 install_package() {
   work=$(mktemp -d) || fail "cannot create a temporary directory"
   chmod 755 "$work"
+  head -c "$1" >"$work/package" || fail "cannot store the package"
+  # These are the first bytes of a gzip file.
+  if [ "$(od -An -tx1 -N2 "$work/package")" = ' 1f 8b' ]; then install_archive; else install_debian; fi
+  finish
+  respond installed
+}
+
+install_archive() {
+  for program in tar gzip; do
+    command -v "$program" >/dev/null || fail "$program is missing; install it there, and repeat the command"
+  done
+  mkdir "$work/archive"
+  tar -xzf "$work/package" -C "$work/archive" --strip-components 1 --no-same-owner </dev/null ||
+    fail "cannot unpack the archive"
+  [ -f "$work/archive/install.sh" ] || fail "the archive has no install.sh; give rialto-VERSION-linux-$architecture.tar.gz"
+  # The directory may forbid running programs. The peer starts when it has joined.
+  sh "$work/archive/install.sh" --no-start </dev/null || fail "cannot install the archive"
+}
+
+install_debian() {
+  [ "$format" = deb ] || fail "the machine needs the archive rialto-VERSION-linux-$architecture.tar.gz"
   file=$work/rialto.deb
-  head -c "$1" >"$file" || fail "cannot store the package"
+  mv "$work/package" "$file"
   found=$(dpkg-deb --show --showformat "\${Package} for \${Architecture}" "$file") ||
-    fail "the file is not a Debian package"
+    fail "the file is not a Debian package or an archive"
   [ "$found" = "rialto for $architecture" ] || fail "the package is $found, but the machine needs rialto for $architecture"
   if ! command -v rialtod >/dev/null; then
     undo='disable --now'
@@ -63,8 +84,6 @@ install_package() {
   # A new machine may have no package lists yet.
   apt_get --no-remove install "$file" || { apt_get update && apt_get --no-remove install "$file"; } ||
     fail "cannot install the package"
-  finish
-  respond installed
 }
 
 join_cluster() {
@@ -87,10 +106,19 @@ trust_key() {
   respond trusted "$keys"
 }
 
-architecture=$(dpkg --print-architecture 2>/dev/null) ||
-  fail "dpkg is missing, so the package cannot be installed; install rialtod there and run rialtod --join TOKEN"
+# Other distributions offer dpkg as a tool, with an empty database. A machine that has the archive's files keeps that
+# format, because they would override those of the package.
+if dpkg --status dpkg >/dev/null 2>&1 && command -v apt-get >/dev/null && [ ! -e /usr/local/bin/rialto-uninstall ]; then
+  format=deb
+  architecture=$(dpkg --print-architecture)
+else
+  format=archive
+  architecture=$(uname -m)
+  case $architecture in x86_64) architecture=amd64 ;; aarch64) architecture=arm64 ;; esac
+fi
 [ -d /run/systemd/system ] || fail "systemd is not running; install rialtod there and run rialtod --join TOKEN"
 respond architecture "$architecture"
+respond format "$format"
 if command -v rialtod >/dev/null; then
   respond machines "$(read_settings && timeout 20 rialto -o json machine ls 2>/dev/null </dev/null)"
 else
