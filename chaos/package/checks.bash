@@ -29,6 +29,13 @@ expect() {
   [[ $output = $pattern ]] || fail "'$*' printed '$output' instead of '$pattern'"
 }
 
+# Usage: commands_of PAGE HEADING
+# Prints the first `sh` block below a heading of a page in docs.
+commands_of() {
+  awk -v heading="$2" '$0 == heading { below = 1 } inside && /^```/ { exit } inside { print } below && /^```sh/ { inside = 1 }' \
+    "$project/docs/$1" | grep . || fail "docs/$1 has no commands below '$2'"
+}
+
 # Usage: eventually PATTERN COMMAND...
 # Repeats `expect` until it holds, for at most two minutes.
 eventually() {

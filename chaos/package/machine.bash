@@ -37,6 +37,22 @@ download_for() {
     -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache= "$@" >"$work/log" 2>&1 || fail "apt-get: $(tail "$work/log")"
 }
 
+# Installs the downloads on the running machine. It then deletes dpkg and apt, which other distributions do not have.
+install_downloads_and_remove_dpkg() {
+  expect '*' inside sh -c 'apt-get install -y --no-install-recommends /root/downloads/*.deb'
+  rm -r "$root"/usr/bin/{dpkg*,apt*,deb-systemd-*} "$root"/var/lib/{dpkg,apt} "$root/root/downloads"
+}
+
+# Usage: patch_program PROGRAM DIR OLD NEW
+# Writes DIR/rialtod, a copy of the program that has the text NEW instead of OLD. Both must have the same length.
+patch_program() {
+  python3 -c 'import sys; sys.stdout.buffer.write(sys.stdin.buffer.read().replace(*map(str.encode, sys.argv[1:])))' \
+    "$3" "$4" <"$1" | install -D /dev/stdin "$2/rialtod"
+}
+
+# Prints the ID of each process of the task `sleep 86400`, which the machine also sees.
+task_processes() { inside sh -c 'grep -lax "sleep.86400." /proc/[0-9]*/cmdline 2>/dev/null | cut -d / -f 3'; }
+
 # Moves the calling shell into a new cgroup of each hierarchy.
 enter_cgroups() {
   local cgroup
