@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use rialto_chaos::netns::{Lab, REPLICAS, WEB, until};
 use rialto_protocol::api::{Envelope, Locks};
 
+use crate::lab_manual::page::Page;
 use crate::{TIMEOUT, exactly, require_lab};
 
 const ETCD: &str = "127.0.0.1:2379";
@@ -43,13 +44,14 @@ fn keys_are_kept(lab: &Lab, at: usize) {
 }
 
 /// The arguments of the `rialto` command that the manual gives for a lost quorum.
-fn documented_recovery() -> Vec<&'static str> {
-    let page = include_str!("../../../docs/apps/locks.md");
-    let section = page.split("\n## ").find(|section| section.starts_with("Recovering from quorum loss\n"));
-    let blocks: Vec<&str> = section.expect("a section on quorum loss").split("```").skip(1).step_by(2).collect();
-    let [block] = blocks[..] else { panic!("the section must have one code block: {blocks:?}") };
-    let arguments = block.strip_prefix("sh\nrialto ").filter(|arguments| arguments.lines().count() == 1);
-    arguments.unwrap_or_else(|| panic!("the block must be one rialto command: {block}")).split_whitespace().collect()
+fn documented_recovery() -> Vec<String> {
+    const STEP: &str = "2. Force a new group";
+    let mut page = Page::open("recovery/lost-quorum.md");
+    page.skip_to(STEP);
+    let script = page.take(STEP).remove(0).script;
+    let arguments = script.strip_prefix("rialto ").filter(|arguments| arguments.lines().count() == 1);
+    let arguments = arguments.unwrap_or_else(|| panic!("the block must be one rialto command: {script}"));
+    arguments.split_whitespace().map(String::from).collect()
 }
 
 #[test]
@@ -97,7 +99,7 @@ fn timed_scheduling_continues_without_a_lock_quorum_and_a_new_group_can_be_force
     // Only an operator can know that the voters are lost for good, and must confirm the loss of leases.
     let warned = lab.machine(0).cli(&["locks", "force-new-group"]).unwrap();
     assert!(warned.code == 4 && warned.stderr.contains("--yes-i-lose-leases"), "{warned:?}");
-    lab.machine(0).done(&recovery).unwrap();
+    lab.machine(0).done(&recovery.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
     quorum(&lab, 0, Some(1));
     keys_are_kept(&lab, 0);
     // The new group adds new voters and tolerates a failure again.
