@@ -426,6 +426,7 @@ impl Network {
 
     /// Removes the interfaces, routes and rules, and disables the forwarding that the peer has enabled.
     pub async fn remove(&self) {
+        self.remove_task_links().await;
         let names = &self.0.names;
         let mut failed = Vec::new();
         failed.extend(self.0.netlink.delete(&names.bridge).await.err());

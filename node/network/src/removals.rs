@@ -139,6 +139,15 @@ impl Network {
         }
     }
 
+    /// Removes the links that still wait. The kernel would remove them only some time after the peer has exited.
+    pub(super) async fn remove_task_links(&self) {
+        let removals = &self.0.removals;
+        let unretired = std::mem::take(&mut removals.state().running);
+        for link in removals.ended().into_iter().chain(unretired.into_keys()) {
+            self.remove_link(link).await;
+        }
+    }
+
     async fn set_down(&self, link: String, namespace: Namespace) -> bool {
         let _switching = self.0.removals.switching.read().await;
         self.0.removals.state().ended.insert(link.clone(), Some(namespace));
@@ -221,6 +230,17 @@ mod tests {
             removal.await.unwrap();
             assert_eq!([carrier(&network, 1).await, carrier(&network, 2).await], [None, Some(true)]);
             assert!(network.0.removals.ended().is_empty());
+        });
+    }
+
+    #[test]
+    fn a_waiting_link_is_removed_with_the_network() {
+        on_machine(async |network, _| {
+            let _busy = network.0.removals.batch.acquire_many(BATCH as u32).await;
+            start(&network, 1).await;
+            end(&network, 1).await;
+            network.remove().await;
+            assert_eq!(carrier(&network, 1).await, None);
         });
     }
 
