@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rialto_client::{Client, new_change};
 use rialto_protocol::api::{TaskRow, has_ended, present};
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::steward::array;
 use tokio::time::sleep;
 
@@ -28,7 +29,7 @@ pub async fn job(client: &Client, out: Output, job: Job) -> Result<Exit, Failure
     let Some((app, service)) = dispatch.name.split_once('.') else {
         return Err(Failure::usage(format!("'{}' is not a service", dispatch.name)).hint("expected APP.SERVICE"));
     };
-    let change = new_change();
+    let change = new_run();
     let run = array::run_name(&change);
     let changed = client.dispatch(app, service, change).await?.data;
     report(format!("dispatched {app}.{service}.{run}; see `rialto logs {app}.{service}`"));
@@ -36,6 +37,15 @@ pub async fn job(client: &Client, out: Output, job: Job) -> Result<Exit, Failure
     let Some(limit) = dispatch.waiting.limit() else { return Ok(Exit::Done) };
     let listing = format!("rialto ps {app}.{service}");
     follow_within(Some(limit), &listing, wait_for(client, Name::of(&dispatch.name), &run)).await
+}
+
+/// Generates the ID of a run. Released peers name the run after the ID's start, so that must be random, and not the time.
+fn new_run() -> ChangeId {
+    let ChangeId(mut id) = new_change();
+    id.copy_within(12.., 0);
+    // Version 4 marks a UUID as random.
+    id[6] = id[6] & 0x0f | 0x40;
+    ChangeId(id)
 }
 
 /// Waits until the tasks of one run have ended. The service's other runs do not matter.
@@ -49,5 +59,17 @@ async fn wait_for(client: &Client, name: Name<'_>, run: &str) -> Result<Exit, Fa
             return Ok(if tasks.iter().any(|row| is_failed(row)) { Exit::Failed } else { Exit::Done });
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_that_follow_each_other_have_different_names_on_every_release() {
+        let runs = [new_run(), new_run()];
+        assert_ne!(array::run_name(&runs[0]), array::run_name(&runs[1]));
+        assert_eq!(array::run_name(&runs[0]), format!("r{}", &runs[0].hex()[..7]));
     }
 }
