@@ -2,8 +2,8 @@
 
 use rialto_chaos::netns::{Lab, Output};
 
-use crate::cluster_of;
 use crate::readme::shell;
+use crate::{cluster_of, live};
 
 const APP: &str = r#"
 name: shop
@@ -18,7 +18,8 @@ services:
     image: host
     command: [sh, -c, "test -e /data/tried || { touch /data/tried; exit 1; }; rm /data/tried"]
     volumes: [data:/data]
-    deploy: {mode: replicated-job, restart_policy: {max_attempts: 2, delay: 1s}}
+    restart: on-failure:2
+    deploy: {mode: replicated-job}
   broken:
     image: host
     command: ["false"]
@@ -52,7 +53,7 @@ fn a_command_that_waits_returns_after_its_effect() {
     let Some(lab) = project() else { return };
     let running = || {
         let tasks = lab.machine(0).ps().unwrap();
-        tasks.iter().filter(|row| row.service == "web" && row.state == "running").count()
+        live(&tasks, "shop").iter().filter(|row| row.service == "web").count()
     };
     done(&lab, "rialto deploy --wait; rialto scale web=2 --wait");
     assert_eq!(running(), 2);
@@ -69,7 +70,10 @@ fn a_command_that_waits_returns_after_its_effect() {
         &lab,
         "rialto wait flaky --until finished; rialto job run flaky --wait; rialto exec web -- test ! -e /data/tried",
     );
-    assert_eq!(in_project(&lab, "rialto job run broken --wait").code, 1);
+    for _ in 0..2 {
+        assert_eq!(in_project(&lab, "rialto job run broken --wait").code, 1);
+    }
+    assert_eq!(lab.machine(0).ps().unwrap().iter().filter(|row| row.service == "broken").count(), 2);
 
     done(&lab, "rialto stop");
     assert_eq!(running(), 0);

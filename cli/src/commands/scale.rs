@@ -1,12 +1,16 @@
 //! `rialto scale`: sets replica counts.
 
+use std::time::Duration;
+
 use rialto_client::{Client, Wait, new_change};
+use rialto_protocol::api::{TaskRow, has_ended};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::limits::REPLICAS_MAX;
+use tokio::time::sleep;
 
 use super::deadline::Deadline;
 use super::deploy::{track_readiness, wait_until_ready};
-use super::wait::{explained, long_poll, warn_if_stuck};
+use super::wait::{explained, long_poll, retry, warn_if_stuck};
 use crate::args::Scale;
 use crate::exit::{Exit, Failure};
 use crate::human;
@@ -15,6 +19,7 @@ use crate::output::{Output, report};
 
 /// A larger service is not checked after its change, because the peer would list all of its tasks for that.
 const CHECKED_MAX: u32 = 1_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A replica count for one service, or for every service of an app.
 #[derive(Debug, PartialEq, Eq)]
@@ -57,9 +62,22 @@ pub async fn scale(client: &Client, out: Output, scale: Scale, deadline: Option<
         } else {
             let spec = named_spec(client, name.app, name.service).await?;
             wait_until_ready(client, name, &spec, before, None, deadline).await?;
+            wait_until_surplus_has_stopped(client, &whole, replicas).await?;
         }
     }
     out.data(&changes, String::new)
+}
+
+/// The command's deadline ends this wait.
+async fn wait_until_surplus_has_stopped(client: &Client, name: &str, replicas: u32) -> Result<(), Failure> {
+    let is_surplus = |row: &TaskRow| row.slot.parse().is_ok_and(|slot: u32| slot > replicas);
+    loop {
+        let tasks = retry(async || client.tasks(Some(name), false).await).await?.data.tasks;
+        if !tasks.iter().any(|row| is_surplus(row) && !has_ended(row) && !row.lost) {
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// The app's specification with only this service, or with all.

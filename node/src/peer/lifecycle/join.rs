@@ -269,8 +269,8 @@ pub fn greeting(config: &Config, cluster: ClusterId) -> String {
         _ => String::new(),
     };
     format!(
-        "Created cluster {cluster}; {} is its only machine.\nTo add a machine, run `rialto{socket} invite` here \
-             to get a token, then `rialtod --join TOKEN` there.",
+        "Created cluster {cluster}; {} is its only machine.\nTo add a machine, run `rialto{socket} invite create` \
+         here to get a token, then `rialtod --join TOKEN` there.",
         config.name
     )
 }

@@ -235,7 +235,7 @@ mod tests {
             ("a:/d", "a:/elsewhere", ""),
             ("a/db:/d/db", "a:/d", ""),
             ("/var/run/docker.sock:/s", "", ""),
-            ("a:/d", "b:/d", "backup shop/a data.tar` and `rialto volume restore shop/b data.tar`"),
+            ("a:/d", "b:/d", "export shop/a data.tar` and `rialto volume restore shop/b data.tar`"),
             ("a:/d", "b:/d a:/old", "stays in volume shop/a"),
             ("a:/d", "", "db starts without the data that it has at /d, which stays in volume shop/a"),
             ("a:/d", "a-{{.Task.Slot}}:/d", "stays in volume shop/a"),
