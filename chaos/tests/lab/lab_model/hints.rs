@@ -80,10 +80,9 @@ impl Hint {
             ["volume", "rm", volume, ..] => Claim::Removes(volume),
             ["volume", "release", _, ..] => Claim::Empties,
             ["volume", "restore", _, _, ..] => self.value_of("--from").map_or(Claim::RestoresArchive, Claim::Restores),
-            ["volume", "snapshot", _, ..] => {
-                self.value_of("--delete").map_or(Claim::TakesSnapshot, Claim::DeletesSnapshot)
-            }
-            ["volume", "backup", ..] if self.has("--now") => Claim::TakesBackup,
+            ["snapshot", "create", _, ..] => Claim::TakesSnapshot,
+            ["snapshot", "rm", _, id, ..] => Claim::DeletesSnapshot(id),
+            ["backups", "create", "--volume", _, ..] => Claim::TakesBackup,
             _ => Claim::Nothing,
         }
     }

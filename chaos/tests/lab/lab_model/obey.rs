@@ -68,7 +68,7 @@ impl Sequence {
     fn complete(&self, hint: &Hint, slot: u32) -> Option<Hint> {
         let slot = hint.slot().unwrap_or(slot);
         let snapshot = self.snapshots_of(slot).last().map(|snapshot| &snapshot.id);
-        let is_about_volumes = hint.words().first() == Some(&"volume");
+        let is_about_volumes = matches!(hint.words()[..], ["volume" | "snapshot", ..] | ["backups", _, "--volume", ..]);
         hint.filled(|placeholder| match placeholder {
             "VOLUME" | "NAME" if is_about_volumes => Some(volume_name(slot)),
             "FILE" if hint.claim() == Claim::RestoresArchive => {
