@@ -75,7 +75,9 @@ async fn delete_owned_data(client: &Client, app: &str) -> Result<Vec<Failure>, F
             failures.push(failure);
         }
     };
-    for row in client.volumes().await?.data.volumes.into_iter().filter(|row| row.name.starts_with(&own)) {
+    // The data of a volume that is `gone` has left the cluster with its machine.
+    let is_own = |row: &VolumeRow| row.name.starts_with(&own) && row.state != "gone";
+    for row in client.volumes().await?.data.volumes.into_iter().filter(is_own) {
         record(format!("volume {} on {}", row.name, row.machine), volume(client, &row).await);
     }
     for row in client.secrets().await?.data.secrets.into_iter().filter(|row| row.name.starts_with(&own)) {
