@@ -19,7 +19,7 @@ pub struct Outside {
 }
 
 impl Outside {
-    /// Starts an sshd on port 22 that lets the account `backup` write to `/srv`, with the key that the tutorial creates.
+    /// Starts an sshd on port 22 that lets the account `backup` write to `/srv`, with the tutorial's key.
     pub fn start(lab: &Lab, sshd: &Path) -> Self {
         let machine = lab.machine(OUTSIDE);
         let files = lab.folder().join("srv");

@@ -1,6 +1,6 @@
 //! Types the commands of a page into a shell on a lab machine, as a reader would.
 //!
-//! The reader replaces the page's addresses and paths with those of the lab, and its IDs with those from earlier output.
+//! The reader replaces the page's addresses and paths with the lab's, and its IDs with those from earlier output.
 //! A lab machine has neither systemd nor a package manager. The lab therefore does the work of three commands itself,
 //! if they are spelled exactly as in [`Reader::stand_in`]. `chaos/package` tests those commands.
 
