@@ -132,7 +132,7 @@ pub fn parse(version: &'static str) -> Result<Args, clap::Error> {
 
 /// Parses a command line. `run` has two grammars, because it takes either an image or `--service`.
 pub fn parse_words(version: &'static str, words: &[OsString]) -> Result<Args, clap::Error> {
-    if let Some(words) = regular::as_list(words) {
+    if let Some(words) = regular::as_help(words).or_else(|| regular::as_list(words)) {
         return parse_words(version, &words);
     }
     let parse_with = |adapt: fn(Command) -> Command| {

@@ -36,6 +36,29 @@ pub fn grammar() -> Command {
     Args::command().mut_subcommands(|command| complete(with_plural(command)))
 }
 
+/// Returns the grammar without the released spellings. The generator of completions would offer them.
+pub fn visible_grammar() -> Command {
+    fn visible(command: &Command) -> Command {
+        let flags = command.get_arguments().filter(|flag| !flag.is_hide_set()).map(copy_without_relations);
+        let subcommands = command.get_subcommands().filter(|one| !one.is_hide_set()).map(visible);
+        let name: &str = command.get_name().to_string().leak();
+        let copy = Command::new(name).about(command.get_about().cloned().unwrap_or_default());
+        copy.disable_help_subcommand(true).args(flags).subcommands(subcommands)
+    }
+    visible(&grammar()).version(env!("CARGO_PKG_VERSION"))
+}
+
+/// Copies what a completion needs. A requirement or a conflict could name a hidden flag.
+fn copy_without_relations(flag: &Arg) -> Arg {
+    let copy = Arg::new(flag.get_id()).action(flag.get_action().clone()).global(flag.is_global_set());
+    let copy = copy.help(flag.get_help().cloned().unwrap_or_default()).short(flag.get_short());
+    let copy = copy.long(flag.get_long().map(|long| &*long.to_string().leak()));
+    match flag.get_action().takes_values() {
+        true => copy.value_parser(flag.get_value_parser().clone()).value_hint(flag.get_value_hint()),
+        false => copy,
+    }
+}
+
 fn with_plural(group: Command) -> Command {
     let found = PLURALS.iter().find(|(name, _)| *name == group.get_name());
     match found {
@@ -83,6 +106,13 @@ pub(super) fn as_list(words: &[OsString]) -> Option<Vec<OsString>> {
     let mut words = words.to_vec();
     words.insert(at + 1, "ls".into());
     Some(words)
+}
+
+/// If a command line is `rialto help COMMAND...`, returns `rialto COMMAND... --help`.
+pub(super) fn as_help(words: &[OsString]) -> Option<Vec<OsString>> {
+    let (program, [first, rest @ ..]) = words.split_first()? else { return None };
+    let flag = OsString::from("--help");
+    (first == "help").then(|| [program].into_iter().chain(rest).chain([&flag]).cloned().collect())
 }
 
 #[cfg(test)]

@@ -100,7 +100,7 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
     let out = Output { format: args.output };
     if let CliCommand::Completion(completion) = &args.subcommand {
         let mut script = Vec::new();
-        clap_complete::generate(completion.shell, &mut crate::args::grammar(), "rialto", &mut script);
+        clap_complete::generate(completion.shell, &mut crate::args::visible_grammar(), "rialto", &mut script);
         out.text(&String::from_utf8_lossy(&script))?;
         return Ok(Exit::Done);
     }

@@ -19,8 +19,15 @@ pub async fn notify(client: &Client, out: Output, command: Notify) -> Result<(),
     match command {
         Notify::Add(add) => {
             let cluster = add.cluster;
+            let named = select(client, Some(&add.name), cluster).await.unwrap_or_default();
+            let exists = named.iter().any(|row| row.namespace.is_none() == cluster);
+            if exists && !add.replace {
+                let failure = Failure::new(Exit::Refused, format!("notification target {} already exists", add.name));
+                return Err(failure.hint("add --replace to change it"));
+            }
             let row = client.add_notify_target(&body(*add)?, cluster).await.map_err(refusal)?.data;
-            report(format!("added {}; try it with `rialto notify test {}`", titled(&row), row.name));
+            let done = if exists { "replaced" } else { "added" };
+            report(format!("{done} {}; try it with `rialto notify test {}`", titled(&row), row.name));
             out.data(&row, String::new)
         }
         Notify::Ls => {

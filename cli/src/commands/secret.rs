@@ -17,8 +17,16 @@ use crate::{human, name};
 
 pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), Failure> {
     match secret {
-        Secret::Create { value, replace } => store(client, out, value, replace).await,
-        Secret::Set(value) => store(client, out, value, true).await,
+        Secret::Create { value, replace } => {
+            let exists = client.secrets().await?.data.secrets.iter().any(|row| row.name == value.name);
+            // The old value may be the only key to a backup.
+            if exists && !replace {
+                let failure = Failure::new(Exit::Refused, format!("secret {} already exists", value.name));
+                return Err(failure.hint("add --replace to overwrite its value, which cannot be undone"));
+            }
+            store(client, out, value, if exists { "updated" } else { "created" }).await
+        }
+        Secret::Set(value) => store(client, out, value, "updated").await,
         Secret::Ls { all_namespaces } => list(client, out, all_namespaces).await,
         Secret::Rm { names, yes } => {
             let mut removed = Vec::new();
@@ -32,18 +40,11 @@ pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), 
     }
 }
 
-async fn store(client: &Client, out: Output, value: SecretValue, replace: bool) -> Result<(), Failure> {
+async fn store(client: &Client, out: Output, value: SecretValue, done: &str) -> Result<(), Failure> {
     let SecretValue { name, file } = value;
-    let bytes = read(&file)?;
-    // The old value may be the only key to a backup.
-    if !replace && client.secrets().await?.data.secrets.iter().any(|row| row.name == name) {
-        let failure = Failure::new(Exit::Refused, format!("secret {name} already exists"));
-        return Err(failure.hint("add --replace to overwrite its value, which cannot be undone"));
-    }
-    let set = client.set_secret(&name, &bytes).await?.data;
+    let set = client.set_secret(&name, &read(&file)?).await?.data;
     report(match set.changed {
-        true if replace => format!("updated secret {name}"),
-        true => format!("created secret {name}"),
+        true => format!("{done} secret {name}"),
         false => format!("secret {name} is unchanged"),
     });
     out.data(&set, String::new)

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Arg, Command};
+use clap_complete::Shell;
 
-use super::{ONLY_PLURAL, PLURALS, grammar, has_switch};
+use super::{ONLY_PLURAL, PLURALS, grammar, has_switch, visible_grammar};
 use crate::args::tests::read;
 use crate::args::{CliCommand, Invite, InviteAction, Route};
 
@@ -159,6 +160,28 @@ fn each_own_action_exists() {
             assert!(paths.contains(&format!("{group} {action}")), "{group} {action}");
         }
     }
+}
+
+#[test]
+fn completions_offer_only_the_regular_spellings() {
+    visible_grammar().debug_assert();
+    for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut visible_grammar(), "rialto", &mut script);
+        let script = String::from_utf8(script).unwrap();
+        assert!(["simulate", "api-ca", "label-rm", "json"].iter().all(|word| script.contains(word)), "{shell}");
+        assert!(
+            !["foresee", "ca-cert", "dispatch", "--now", "-l now"].iter().any(|word| script.contains(word)),
+            "{shell}"
+        );
+    }
+}
+
+#[test]
+fn help_before_a_command_shows_its_help() {
+    let page = |line: &str| read(line).unwrap_err().to_string();
+    assert_eq!(page("help volume ls"), page("volume ls --help"));
+    assert_eq!(page("help"), page("--help"));
 }
 
 /// What a command line means, as text.

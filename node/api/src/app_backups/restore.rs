@@ -247,7 +247,7 @@ fn undo_command(
         snapshots.push(earlier.get(&one.volume).or(one.kept.as_ref())?.as_str());
     }
     if snapshots.is_empty() {
-        return revision.map(|revision| format!("{cli} rollback {app} --to {revision}"));
+        return revision.map(|revision| format!("{cli} rollback {app} --revision {revision}"));
     }
     let revision = revision.map(|revision| format!(" --revision {revision}")).unwrap_or_default();
     Some(format!("{cli} app restore {app} --from {}{revision}", snapshots.join(",")))
