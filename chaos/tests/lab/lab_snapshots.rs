@@ -164,7 +164,7 @@ fn snapshots_follow_their_schedule_and_are_never_lost_unnoticed() {
     lab.machine_mut(0).start(&[]).unwrap();
     let (home, other) = (lab.machine(0), lab.machine(1));
     two_scheduled(other, &two_scheduled(home, ""));
-    assert_refused(&run(other, &["volume", "move", "bank/data"]), &format!("--delete {id}"));
+    assert_refused(&run(other, &["volume", "move", "bank/data"]), &format!("snapshot rm bank/data {id}"));
 
     // A restore in place keeps the snapshots.
     prints(other, "default", "files", &["touch", "/data/later"], "");

@@ -206,7 +206,7 @@ fn after_a_partition_the_older_claim_wins_and_stays_the_older_one() {
 fn an_automatic_name_needs_only_the_cluster_domain_and_cannot_be_taken() {
     let mut cluster = cluster();
     allow(&mut cluster, "east", &[]);
-    assert!(deploy(&mut cluster, "east/shop/web", at("auto")).unwrap_err().contains("route config --domain"));
+    assert!(deploy(&mut cluster, "east/shop/web", at("auto")).unwrap_err().contains("route update --domain"));
     deploy(&mut cluster, "west/early/web", at("web-shop-east.test")).unwrap();
     cluster.world.set_cluster_domain(0, "Test.");
     cluster.run(1_000);

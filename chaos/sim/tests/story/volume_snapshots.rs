@@ -70,7 +70,7 @@ fn every_peer_knows_the_snapshots_and_a_move_loses_none_unnoticed() {
 
     let request = |number| Request::VolumeMove { id: MoveId([number; 16]), volume, to: None };
     let refusal = cluster.world.call(holder, request(1)).unwrap().unwrap_err().to_string();
-    assert!(refusal.contains(&format!("--delete {}", requested.id)), "{refusal}");
+    assert!(refusal.contains(&format!("snapshot rm shop/data {}", requested.id)), "{refusal}");
     report(&mut cluster, &[&scheduled], None);
     assert!(!warnings(&cluster).contains("snapshot"));
     cluster.world.call(holder, request(2)).unwrap().unwrap();
