@@ -39,7 +39,7 @@ pub async fn job(client: &Client, out: Output, job: Job) -> Result<Exit, Failure
     follow_within(Some(limit), &listing, wait_for(client, Name::of(&dispatch.name), &run)).await
 }
 
-/// Generates the ID of a run. Released peers name the run after the ID's start, so that must be random, and not the time.
+/// Generates the ID of a run. The peer names the run after the ID's start, so that must be random, and not the time.
 fn new_run() -> ChangeId {
     let ChangeId(mut id) = new_change();
     id.copy_within(12.., 0);
@@ -67,9 +67,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_that_follow_each_other_have_different_names_on_every_release() {
+    fn runs_that_follow_each_other_have_different_names() {
         let runs = [new_run(), new_run()];
         assert_ne!(array::run_name(&runs[0]), array::run_name(&runs[1]));
-        assert_eq!(array::run_name(&runs[0]), format!("r{}", &runs[0].hex()[..7]));
     }
 }

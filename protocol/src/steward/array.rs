@@ -19,10 +19,7 @@ pub fn slots(run: Option<&str>, size: u32) -> impl Iterator<Item = String> + use
 
 /// The name of a requested run, derived from the ID of the change that requests it.
 pub fn run_name(change: &ChangeId) -> String {
-    let digits = change.hex();
-    // A UUID of version 7 starts with the time, and its first seven digits stay the same for 17 minutes.
-    let starts_with_time = change.0[6] >> 4 == 7 && change.0[8] >> 6 == 0b10;
-    format!("r{}", if starts_with_time { &digits[digits.len() - 7..] } else { &digits[..7] })
+    format!("r{}", &change.hex()[..7])
 }
 
 /// The scheduled time of the run that a slot belongs to.
@@ -57,14 +54,6 @@ pub fn last<'a>(spec: &ServiceSpec, entries: impl Iterator<Item = &'a ClaimEntry
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn runs_that_are_requested_at_the_same_time_have_different_names() {
-        let name = |change: &str| run_name(&ChangeId::from_hex(change).unwrap());
-        assert_eq!(name("01a2db0f3c117a42b1d0c5e2f0123abc"), "r0123abc");
-        assert_eq!(name("01a2db0f3c117a42b1d0c5e2f0456def"), "r0456def");
-        assert_eq!(name("5c1e0a77b3d24a42b1d0c5e2f0123abc"), "r5c1e0a7");
-    }
 
     #[test]
     fn a_slot_name_encodes_its_run_and_index() {
