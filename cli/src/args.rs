@@ -1,7 +1,7 @@
 //! The command-line grammar.
 //!
 //! Doc comments on these types are the help text and the source of `docs/reference/cli-reference.md`.
-//! This file defines the global options and the most common commands. `help` groups the commands under headings, and
+//! This file defines the global options and the list of commands. `help` groups the commands under headings, and
 //! `reference` generates the reference page. `regular` completes the tree by the rules that all commands share, and `traps`
 //! has the hints for released spellings that mislead. The other submodules each define a family of commands.
 //!
@@ -12,12 +12,14 @@ mod app_backups;
 mod apps;
 mod audit;
 mod backup;
+mod changes;
 mod check;
 mod containers;
 mod contexts;
 mod forwarding;
 mod frameworks;
 mod frequent;
+mod health;
 mod help;
 mod images;
 mod inspect;
@@ -40,6 +42,7 @@ mod scheduling;
 mod sign_on;
 mod snapshots;
 mod sources;
+mod tasks;
 mod tokens;
 mod top;
 mod traps;
@@ -50,22 +53,22 @@ mod waiting;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args as Group, Parser, Subcommand, ValueEnum};
 use rialto_protocol::compose;
 
-use crate::human;
 pub use addresses::Address;
 pub use app_backups::{BackupPlace, Drill, RestoreApp};
 pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Start, Until, Wait};
 pub use audit::{Audit, AuditCommand};
 pub use backup::{Backup, Backups, BackupsOf, EnableBackups};
+pub use changes::{History, Rm, Rollback, Scale, Stop};
 pub use check::Check;
 pub use containers::{Attach, Cp, Exec, Port, Stats};
 pub use contexts::{ConnectOptions, Context};
 pub use forwarding::{LogReceiver, PortForward};
 pub use frameworks::Framework;
+pub use health::{Doctor, Events, Status, Version};
 pub use help::parse;
 #[cfg(test)]
 pub use help::parse_words;
@@ -87,6 +90,7 @@ pub use scheduling::{Advise, Explain, Forecast, ForecastAction, Foresee, Rebalan
 pub use sign_on::{AddProvider, AddRule, SignIn, Sso, SsoRule};
 pub use snapshots::Snapshot;
 pub use sources::{Source, SourceSettings, SourceWait};
+pub use tasks::{Logs, Ps};
 pub use tokens::{Token, TokenCreate, Whoami};
 pub use top::{Top, TopOrder};
 pub use traps::{misspelt_group, trap};
@@ -250,259 +254,6 @@ pub struct Variable {
     pub value: Option<String>,
 }
 
-/// List live tasks and the last 100 finished ones.
-#[derive(Debug, Group)]
-#[command(
-    alias = "ls",
-    after_help = "\
-Examples:
-  rialto ps
-  rialto ps shop            # one app
-  rialto ps shop.web -a     # one service, with all retained finished tasks
-  rialto ps shop.web.1      # one task
-  rialto ps --watch shop    # refresh until Ctrl-C
-  rialto ps -o json         # for scripts"
-)]
-pub struct Ps {
-    /// Show only this app, service or task.
-    #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
-    pub name: Option<String>,
-    /// Show all finished tasks that are retained (for one hour), including system tasks.
-    #[arg(short, long)]
-    pub all: bool,
-    /// Show the tasks of every namespace that you have access to.
-    #[arg(short = 'A', long, conflicts_with = "name")]
-    pub all_namespaces: bool,
-    /// Refresh the list on every event, until Ctrl-C.
-    #[arg(short, long)]
-    pub watch: bool,
-}
-
-/// Print the output of a task, a service or an app.
-#[derive(Debug, Group)]
-#[command(after_help = "\
-Examples:
-  rialto logs shop.web.1             # one task
-  rialto logs -f shop.web            # follow all tasks of a service
-  rialto logs web                    # a service of the Compose file in the current directory
-  rialto logs --tail 20 shop         # the last 20 lines of each task
-  rialto logs --since 10m -t shop    # the last ten minutes, with timestamps
-  rialto logs --previous shop.web.1  # the attempt before the last restart
-  rialto logs --since 2026-11-22T10:00:00Z --until 2026-11-22T10:05:00Z shop
-  rialto logs -i --grep 'timeout|refused' shop  # search a week of output on all machines
-
-Past output of several tasks is merged by timestamp. With `-f`, new output is printed as it arrives.
-With `--all`, `--grep`, `--since` or `--until`, the output includes earlier attempts, replaced
-tasks and removed apps. With `-f` or `--previous`, `--grep` filters what they would print.")]
-pub struct Logs {
-    /// Keep printing new output while the tasks run.
-    #[arg(short, long)]
-    pub follow: bool,
-    /// Show the attempt before the current one, such as one that crashed.
-    #[arg(short, long, conflicts_with = "follow")]
-    pub previous: bool,
-    /// Show all output that the machines have kept, including that of replaced tasks.
-    #[arg(short, long, conflicts_with_all = ["follow", "previous"])]
-    pub all: bool,
-    /// Show only the lines that match this regular expression.
-    #[arg(short, long, value_name = "PATTERN", allow_hyphen_values = true)]
-    pub grep: Option<String>,
-    /// Let `--grep` ignore case.
-    #[arg(short, long, requires = "grep")]
-    pub ignore_case: bool,
-    /// Start this many lines before the end of each task's output.
-    #[arg(short = 'n', long, value_name = "LINES")]
-    pub tail: Option<u32>,
-    /// Show output from this time on: an age such as `10m`, RFC 3339 or Unix seconds.
-    #[arg(long, value_name = "TIME", value_parser = human::moment)]
-    pub since: Option<human::Moment>,
-    /// Show output before this time: an age such as `10m`, RFC 3339 or Unix seconds.
-    #[arg(long, value_name = "TIME", value_parser = human::moment)]
-    pub until: Option<human::Moment>,
-    /// Prefix each line with its timestamp.
-    #[arg(short, long)]
-    pub timestamps: bool,
-    /// App, service or task.
-    #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
-    pub name: String,
-}
-
-/// Scale an app or a service to zero replicas.
-#[derive(Debug, Group)]
-#[command(after_help = "\
-Examples:
-  rialto stop shop              # every service of the app
-  rialto stop shop.web          # one service
-  rialto stop run-3f9a2c71d0    # a task started by rialto run
-
-The app stays deployed, and `rialto start` undoes the stop. The command waits until the tasks have
-stopped.")]
-pub struct Stop {
-    /// Apps or services to stop [default: the app of the Compose file in the current directory].
-    #[arg(value_name = "APP[.SERVICE]")]
-    pub names: Vec<String>,
-    /// Do not wait for the tasks to stop.
-    #[arg(short, long)]
-    pub detach: bool,
-    /// Maximum time to wait.
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = human::duration)]
-    pub timeout: Duration,
-}
-
-/// Remove apps and stop their tasks.
-#[derive(Debug, Group)]
-#[command(after_help = "\
-Examples:
-  rialto rm shop              # asks for confirmation on a terminal
-  rialto rm --yes shop blog
-  rialto rm --volumes shop    # also delete its volumes and secrets")]
-pub struct Rm {
-    /// Apps to remove.
-    #[arg(value_name = "APP", required = true, value_parser = app_to_remove)]
-    pub apps: Vec<String>,
-    /// Also delete the apps' own volumes and secrets.
-    #[arg(short, long)]
-    pub volumes: bool,
-    /// Do not ask for confirmation.
-    #[arg(short, long)]
-    pub yes: bool,
-}
-
-/// Set the number of replicas of a service.
-#[derive(Debug, Group)]
-#[command(after_help = "\
-Examples:
-  rialto scale shop.web=3
-  rialto scale shop.web=3 shop.db=1 --wait
-
-An autoscaled service accepts 0 or a count within its bounds, and autoscaling continues from there.")]
-pub struct Scale {
-    /// Services and their replica counts; `APP=N` scales every service of an app.
-    #[arg(value_name = "APP.SERVICE=N", required = true)]
-    pub words: Vec<String>,
-    #[command(flatten)]
-    pub waiting: Waiting,
-}
-
-/// Show who changed an app, and when.
-#[derive(Debug, Group)]
-#[command(after_help = "\
-Examples:
-  rialto history shop
-  rialto history --all shop    # include earlier generations and the steward's bookkeeping
-
-Each row gives the time, by the clock of the machine that accepted the change, and the author: a
-user of that machine, `token` for a request over TCP, or `steward` for an automatic rollback or an
-autoscaling step. Image names are shown. Other text values may be secret, so only the fact that they
-changed is shown.
-
-Conflicts between concurrent changes are printed on stderr. The next deploy resolves them.")]
-pub struct History {
-    /// Name of the app.
-    #[arg(value_name = "APP", value_parser = app_with_history)]
-    pub app: String,
-    /// Include earlier generations of the app and the steward's records of finished work.
-    #[arg(short, long)]
-    pub all: bool,
-}
-
-/// Return an app or a service to an earlier revision.
-#[derive(Debug, Group)]
-#[command(after_help = "\
-Examples:
-  rialto rollback shop               # undo the last change, including a removal
-  rialto history --all shop          # list the revisions of all generations
-  rialto rollback shop --revision 5f3a09
-  rialto rollback shop.web --wait    # undo the latest rollout of one service
-
-Restarts, dispatched jobs and the commands of `rialto rollout` do not count as changes. A
-removed app can be restored for as long as its history is retained.
-
-The plan is printed first. A terminal is asked if the rollback stops a service, changes a volume or
-undoes another rollback. With --revision, repeating the command changes nothing.")]
-pub struct Rollback {
-    /// App, or one service, which returns to the revision before its latest rollout.
-    #[arg(value_name = "APP[.SERVICE]", value_parser = app_or_service)]
-    pub app: String,
-    /// The app's revision from `rialto history`, or its last digits [default: the previous one].
-    #[arg(long = "revision", alias = "to", value_name = "REVISION")]
-    pub to: Option<String>,
-    /// Do not ask for confirmation.
-    #[arg(short, long)]
-    pub yes: bool,
-    #[command(flatten)]
-    pub waiting: Waiting,
-}
-
-/// Show a summary of the cluster as the peer sees it.
-#[derive(Debug, Group)]
-#[command(after_help = "\
-Examples:
-  rialto status
-  rialto status --watch
-  rialto status -o json")]
-pub struct Status {
-    /// Refresh the output on every event, until Ctrl-C.
-    #[arg(short, long)]
-    pub watch: bool,
-}
-
-/// Show the events of an app or of the connected peer.
-#[derive(Debug, Group)]
-#[command(after_help = "\
-Examples:
-  rialto events shop           # changes, placements, exits, missed runs and duplicates
-  rialto events shop -f
-  rialto events shop.web.1     # one task
-  rialto events                # everything that the connected peer has seen
-  rialto events -f
-  rialto events --after 120    # events after the one with ID 120
-
-For an app, the list holds the last 100 events that each peer recorded. Without an app, it holds
-only the connected peer's events since its start.")]
-pub struct Events {
-    /// Show only this app, service or task.
-    #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
-    pub name: Option<String>,
-    /// Keep printing new events, until Ctrl-C.
-    #[arg(short, long)]
-    pub follow: bool,
-    /// Start after this event ID.
-    ///
-    /// For an app, pass the `next` field of the last event that you received with `-o json`.
-    #[arg(long, value_name = "ID")]
-    pub after: Option<String>,
-}
-
-/// Check the peer's machine, and test the cluster's network with probe tasks.
-#[derive(Debug, Group)]
-#[command(after_help = "\
-Examples:
-  rialto doctor
-  rialto doctor -o json
-  sudo rialto doctor --fix
-
-The exit code is 1 if a check fails.")]
-pub struct Doctor {
-    /// Show the commands that open this machine's firewall, run them, and test again.
-    #[arg(long)]
-    pub fix: bool,
-    /// Do not ask for confirmation. Without a terminal, `--fix` needs this flag.
-    #[arg(short, long, requires = "fix")]
-    pub yes: bool,
-    /// Check only the peer's machine, and start no probe.
-    #[arg(long, conflicts_with = "fix")]
-    pub no_probe: bool,
-    /// List only the peer's background workers, with the last success and error of each.
-    #[arg(long, conflicts_with = "fix")]
-    pub workers: bool,
-}
-
-/// Print the versions of this program and of the peer.
-#[derive(Debug, Group)]
-#[command(after_help = "Example:\n  rialto version -o json")]
-pub struct Version {}
-
 /// Print a shell completion script.
 #[derive(Debug, Group)]
 #[command(after_help = "\
@@ -546,37 +297,6 @@ pub fn app(text: &str) -> Result<String, String> {
         }
         like => format!("not a valid app name; try '{like}'"),
     })
-}
-
-/// Parses an app name and rejects a service name. `instead` describes the equivalent command for a service.
-fn whole_app(text: &str, instead: impl Fn(&str, &str) -> String) -> Result<String, String> {
-    match text.split_once('.') {
-        Some((name, _)) if app(name).is_ok() => Err(format!("this command takes a whole app; {}", instead(name, text))),
-        _ => app(text),
-    }
-}
-
-fn app_to_remove(text: &str) -> Result<String, String> {
-    whole_app(text, |app, service| {
-        format!(
-            "stop the service with `rialto stop {service}`, or remove it from the Compose file of {app} and \
-                 deploy again"
-        )
-    })
-}
-
-fn app_with_history(text: &str) -> Result<String, String> {
-    whole_app(text, |app, service| {
-        format!("use `rialto history {app}`, or `rialto events {service}` for one service or task")
-    })
-}
-
-fn app_or_service(text: &str) -> Result<String, String> {
-    match text.split('.').collect::<Vec<_>>()[..] {
-        [name] => app(name),
-        [name, service] if !service.is_empty() => app(name).map(|_| text.into()),
-        _ => Err("expected APP or APP.SERVICE".into()),
-    }
 }
 
 /// Returns whether an invalid command line names a command that passes on its child's exit code.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{ArgAction, Args as Group, ValueEnum};
 
 use super::app;
+use super::changes::app_to_remove;
 use crate::human;
 
 /// The Compose files of an app and the options for loading them.
@@ -132,7 +133,7 @@ Examples:
   rialto down shop --yes    # same as rialto rm shop --yes")]
 pub struct Down {
     /// Apps to remove [default: the app of the Compose file].
-    #[arg(value_name = "APP", value_parser = super::app_to_remove)]
+    #[arg(value_name = "APP", value_parser = app_to_remove)]
     pub apps: Vec<String>,
     #[command(flatten)]
     pub files: AppFiles,

@@ -1,5 +1,7 @@
 //! Tests of argument parsing and of the help text.
 
+use std::time::Duration;
+
 use super::*;
 use clap::CommandFactory;
 
