@@ -218,7 +218,7 @@ impl View<'_> {
         let unrelated = |namespace: &str, name: String| titled(namespace, build!(Dependent { name, through: None }));
         let mut found: Vec<Dependent> =
             claims.map(|claim| unrelated(&claim.task.app.namespace, claim.task.to_string())).collect();
-        let mut emptied = Vec::new();
+        let (mut emptied, mut blocked) = (Vec::new(), Vec::new());
         // Another copy takes over a block volume.
         let is_lost = |volume: &&Volume| {
             volumes::volume_counts(&self.brain.env, peer, volume)
@@ -228,7 +228,8 @@ impl View<'_> {
             let (namespace, name) = unqualify(&volume.name);
             let through = format!("volume {name}");
             let users = self.in_namespace(namespace).volume_dependents(&volume.id).dependents;
-            emptied.push(self.titled(namespace, name.into()));
+            let fate = if self.has_other_copy(&volume.id, peer) { &mut blocked } else { &mut emptied };
+            fate.push(self.titled(namespace, name.into()));
             if users.is_empty() {
                 found.push(unrelated(namespace, through.clone()));
             }
@@ -254,6 +255,19 @@ impl View<'_> {
                 listed(emptied)
             ));
         }
+        if !blocked.is_empty() {
+            warnings.push(format!(
+                "no other machine that is up has a copy in sync of {}, so tasks wait after the removal; \
+                 `rialto volume inspect` then says how to continue",
+                listed(blocked)
+            ));
+        }
         build!(Dependents { warnings, ..sorted(found.into_iter()) })
+    }
+
+    /// Whether a member other than `peer` has a copy of a block volume. Any copy keeps the volume from being released.
+    fn has_other_copy(&self, id: &VolumeId, peer: &PeerId) -> bool {
+        let Some(block) = self.brain.index().volumes.copies.get(id) else { return false };
+        block.copies().any(|(machine, _)| machine != *peer && !self.has_departed(&machine))
     }
 }

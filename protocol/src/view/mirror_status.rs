@@ -159,8 +159,9 @@ impl View<'_> {
         }
         if status.copies.len() < usize::from(status.wanted) {
             let obstacles = self.copy_obstacles(id);
-            if obstacles.is_empty() && self.members_seen() as usize <= status.copies.len() {
-                text += "; no other machine is up";
+            let copies_up = block.copies().filter(|(machine, _)| !self.is_copy_down(machine)).count();
+            if obstacles.is_empty() && self.members_seen() as usize <= copies_up {
+                text += "; every machine that is up already has a copy";
             }
             for (machine, why) in obstacles.into_iter().take(OBSTACLES_MAX) {
                 text += &format!("; {} gets no copy: {why}", self.name_of(&machine));

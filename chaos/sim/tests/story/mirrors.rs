@@ -342,6 +342,15 @@ fn a_removed_machine_and_missing_files_are_replaced_at_once() {
 }
 
 #[test]
+fn a_mirror_with_more_copies_than_machines_says_so() {
+    let mut cluster = cluster(5, 2);
+    cluster.deploy("shop", vec![("db", db(&[("data", 3)]))]);
+    synced(&mut cluster, DATA, 2);
+    let problems = cluster.view(0).volume_list().volumes.remove(0).mirror.unwrap().problems.concat();
+    assert!(problems.contains("2 of 3 copies in sync; every machine that is up already has a copy"), "{problems}");
+}
+
+#[test]
 fn a_primary_with_a_full_disk_fails_over() {
     let mut cluster = mirrored(cluster(9, 3), db(&[("data", 2)]));
     let (id, old, new) = (id_of(&cluster, DATA), holder(&cluster, DATA), secondary(&cluster, DATA));
@@ -389,6 +398,8 @@ fn a_stale_copy_is_promoted_only_on_request_and_the_name_is_never_reused() {
     let mut cluster = mirrored(cluster(10, 5), db(&[("data", 2)]));
     let id = id_of(&cluster, DATA);
     let (old, stale) = leave_only_a_stale_copy(&mut cluster);
+    let warnings = cluster.view(stale).machine_dependents(&cluster.world.machines[old].id).warnings.concat();
+    assert!(warnings.contains("tasks wait after the removal") && !warnings.contains("empty"), "{warnings}");
     depart(&mut cluster, old);
     cluster.run(30_000);
     assert_eq!(cluster.running("shop"), 0);
