@@ -128,3 +128,29 @@ volumes: {media: {external: true}}
     let removed = first.done(&["secret", "rm", "mail"]).unwrap();
     assert!(removed.stderr.contains("in use by blog.web, shop.web"), "{removed:?}");
 }
+
+#[test]
+fn no_command_waits_for_the_return_of_a_removed_machine() {
+    let Some(mut lab) = cluster_of(2, 2) else { return };
+    let text = "
+services:
+  web:
+    image: host
+    command: [sleep, '999']
+    stop_grace_period: 1s
+    volumes: ['media:/media']
+    deploy: {placement: {constraints: ['node.hostname == m2']}}
+volumes: {media: {}}
+";
+    let file = app_file(&lab, "removed", text);
+    lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
+    lab.machine_mut(1).kill_peer();
+    let first = lab.machine(0);
+    first.done(&["machine", "rm", "--force", "--yes", "m2"]).unwrap();
+
+    let stopped = first.done(&["stop", "shop"]).unwrap();
+    assert!(!stopped.stderr.contains("until those return"), "{stopped:?}");
+    let refused = first.cli(&["volume", "rm", "--force", "--yes", "shop/media", "--machine", "m2"]).unwrap();
+    assert!(refused.code != 0 && refused.stderr.contains("m2, which was removed"), "{refused:?}");
+    first.done(&["rm", "--volumes", "--yes", "shop"]).unwrap();
+}

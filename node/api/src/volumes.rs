@@ -140,6 +140,13 @@ pub async fn remove(
     let id = at.volume.id;
     if at.owner != api.me && (at.reachable || !api.read(move |view| view.is_block_volume(&id)).await?) {
         reject_if_forwarded(&api, identity, &name)?;
+        let owner = at.owner;
+        if api.read(move |view| view.has_departed(&owner)).await? {
+            let message = format!("volume {name} has left the cluster with {}, which was removed", at.machine);
+            return Err(
+                Problem::unreachable(&at.machine, message).hint("to delete the data, erase that machine's disk")
+            );
+        }
         if !at.reachable {
             let message = format!("volume {name} is on {}, which is down", at.machine);
             let next_step = match at.counts {

@@ -279,18 +279,23 @@ pub async fn wait(
         }
         let unreachable = seen.claims.iter().filter(|claim| !claim.reachable && !has_ended(&claim.row));
         let unstopped = unreachable.filter(|claim| target.means(&claim.row) && !is_wanted(&claim.row, Some(app)));
-        let machines: BTreeSet<String> = unstopped.map(|claim| claim.owner_name.clone()).collect();
+        let machines: BTreeSet<_> = unstopped.map(|claim| claim.owner).collect();
         Some(Some(Ok((seen.rows.iter().filter(|row| target.means(row)).cloned().collect::<Vec<_>>(), machines))))
     });
     let (tasks, machines) = found.await?.ok_or_else(|| match &service {
         Some(service) => Problem::not_found(format!("service {app}.{service}")).at("service"),
         None => no_such_app(&app),
     })??;
-    let unstopped = (!machines.is_empty()).then(|| {
-        format!("tasks of {app} may still run on machines that are down, until those return: {}", listed(machines))
-    });
-    api.answer(move |view| Ok(Tasks { tasks, remarks: view.remarks_for(&app).into_iter().chain(unstopped).collect() }))
-        .await
+    api.answer(move |view| {
+        // A removed machine never returns.
+        let members = machines.iter().filter(|machine| !view.has_departed(machine));
+        let names: BTreeSet<String> = members.map(|machine| view.name_of(machine)).collect();
+        let unstopped = (!names.is_empty()).then(|| {
+            format!("tasks of {app} may still run on machines that are down, until those return: {}", listed(names))
+        });
+        Ok(Tasks { tasks, remarks: view.remarks_for(&app).into_iter().chain(unstopped).collect() })
+    })
+    .await
 }
 
 /// Returns the reason why no known machine could ever run the app, if there is one.
