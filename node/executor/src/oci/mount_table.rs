@@ -6,7 +6,8 @@ use libcontainer::oci_spec::runtime as oci;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use rialto_data::model::host_namespace::HostNamespace;
 use rialto_node_base::sys::cgroup::Hierarchies;
-use rialto_node_task::dir::Plan;
+use rialto_node_task::dir::{Image, Plan};
+use rialto_node_task::host_image::is_shown;
 use rialto_node_task::mounts::{Mounted, PreparedMounts};
 use rialto_node_task::userns::Users;
 
@@ -91,6 +92,9 @@ pub fn prepare(
         }
         own.push(bound(from, Path::new(at), &options)?);
     }
+    if matches!(plan.image, Image::Host) {
+        require_mount_points(root, &own)?;
+    }
     own.extend(cdi::mounts(&plan.cdi)?);
     // Mount parents before their children.
     own.sort_by_key(|mount| mount.destination().components().count());
@@ -98,6 +102,50 @@ pub fn prepare(
     Ok(mounts)
 }
 
+/// Fails if a mount needs a new mount point in a read-only directory of the image `host`. The library's error would
+/// name neither the path nor the cause.
+fn require_mount_points(root: &Path, own: &[oci::Mount]) -> Result<(), ContainerError> {
+    let entry = |path: &Path| root.join(path.strip_prefix("/").unwrap_or(path)).symlink_metadata().ok();
+    for at in own.iter().map(oci::Mount::destination) {
+        let is_covered = own.iter().any(|parent| parent.destination() != at && at.starts_with(parent.destination()));
+        if is_covered || entry(at).is_some() {
+            continue;
+        }
+        let Some((parent, found)) = at.ancestors().find_map(|path| Some((path, entry(path)?))) else { continue };
+        if found.is_dir() && (parent.starts_with("/etc") || is_shown(parent)) {
+            return Err(ContainerError::Build(format!(
+                "cannot mount {}: {} is read-only in the image host; choose another path, such as /conf",
+                at.display(),
+                parent.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
 fn access(is_read_only: bool) -> &'static str {
     if is_read_only { "ro" } else { "rw" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_image_host_takes_no_new_mount_point_in_a_read_only_directory() {
+        let root = tempfile::tempdir().unwrap();
+        for dir in ["etc/ssl", "usr/share", "var"] {
+            std::fs::create_dir_all(root.path().join(dir)).unwrap();
+        }
+        let check = |paths: &[&str]| {
+            let mount = |at: &&str| oci::MountBuilder::default().destination(*at).build().unwrap();
+            let own: Vec<oci::Mount> = paths.iter().map(mount).collect();
+            require_mount_points(root.path(), &own).map_err(|error| error.to_string())
+        };
+        for allowed in [&["/etc/ssl"][..], &["/conf/app.conf"], &["/var/lib/db"], &["/etc/ssl/key", "/etc/ssl"]] {
+            assert_eq!(check(allowed), Ok(()), "{allowed:?}");
+        }
+        assert!(check(&["/etc/app.conf"]).unwrap_err().starts_with("cannot mount /etc/app.conf: /etc is read-only"));
+        assert!(check(&["/usr/share/app/data"]).unwrap_err().contains(": /usr/share is read-only"));
+    }
 }
