@@ -95,8 +95,10 @@ fn a_failed_backup_is_explained_and_loses_nothing() {
     wait_for_output("the report", machine, &["status"], |output| output.stdout.contains("it was interrupted"));
     assert_eq!(count(machine), stored);
     assert_eq!(machine.done(&["volume", "dump", "shop/data"]).unwrap().stdout, "first\n");
-    let is_healed = || Some(machine.status().unwrap().warnings).filter(|all| all.concat().contains("backup"));
-    until("the retry", 6 * TIMEOUT, || is_healed().map_or(Ok(()), |all| Err(all.concat()))).unwrap();
+    // Only a drill ends the warning that the backups are unproven.
+    let is_fault = |warning: &String| warning.contains("backup") && !warning.starts_with("no drill has restored");
+    let is_healed = || machine.status().unwrap().warnings.into_iter().find(is_fault).map_or(Ok(()), Err);
+    until("the retry", 6 * TIMEOUT, is_healed).unwrap();
     assert_eq!(machine.done(&["volume", "dump", "shop/data"]).unwrap().stdout, "half\nwhole\n");
 
     // Nothing listens on these ports of the machine.
