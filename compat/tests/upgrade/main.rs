@@ -1,7 +1,9 @@
 //! Upgrades a cluster from the released binaries to the current ones, one peer at a time, under load.
 
 mod clients;
+mod command;
 mod processes;
+mod shop;
 
 use std::collections::BTreeSet;
 use std::path::Path;
