@@ -43,6 +43,9 @@ const SPREAD_MS: u64 = 3_000;
 /// The time in which new work is done, and the time afterwards in which it must not be repeated, in ms. The latter exceeds
 /// the least interval between two notifications.
 const DONE_MS: u64 = 90_000;
+/// The least time for which a duty is watched, in ms. The wait for another duty can outlast its deadline, and a single look
+/// would then take a scheduled drill that has just begun for one that never ends.
+const TURN_MS: u64 = 5_000;
 const REPEATED_MS: u64 = 18_000;
 /// The time in which the tasks of removed apps end, in ms.
 const REMOVED_MS: u64 = 10_000;
@@ -183,10 +186,12 @@ impl Duties {
     fn wait_until_done(&mut self, world: &mut World, extra_ms: fn(&dyn Part) -> u64) {
         let until_ms = world.now_ms() + world.stretched(DONE_MS);
         for number in 0..self.parts.len() {
+            let earliest_ms = world.now_ms() + world.stretched(TURN_MS);
+            let deadline_ms = earliest_ms.max(until_ms + extra_ms(&*self.parts[number]));
             while world.promises.is_kept()
                 && let Err(text) = self.parts[number].check_done(world)
             {
-                if world.now_ms() >= until_ms + extra_ms(&*self.parts[number]) {
+                if world.now_ms() >= deadline_ms {
                     world.promises.broken(self.parts[number].invariant(), world.now_ms(), text);
                 }
                 self.pass(world, STEP_MS);
