@@ -2,8 +2,9 @@
 
 Usage: unshare --net python3 -B scripts/checks/instructions.py DIR
 
-DIR holds the programs of `make build`. Unlike a time, a count hardly depends on the host's load. Each count is the
-difference between a long and a short run, which removes the cost of starting the process. The profiles stay in DIR.
+DIR holds the programs of `make build`. Each count is the difference between a long and a short run, which removes the
+cost of starting the process. The profiles stay in DIR. The peer needs a free core, because its counts grow on an
+overloaded host.
 """
 
 import http.client
