@@ -153,7 +153,8 @@ impl Scene {
             "global" => format!("{STATELESS}, deploy: {{mode: global, {only}}}"),
             "large" => {
                 let most = self.first().machines().unwrap().iter().map(|row| row.cpu_millis_free).max().unwrap();
-                format!("{STATELESS}, cpus: {}", most as f64 / 1_000.0)
+                // The runs of the app `schedule` may be pinned to the same machine, and need 50 millicores.
+                format!("{STATELESS}, cpus: {}", (most - 50) as f64 / 1_000.0)
             }
             "schedule" => format!(
                 "ports: [], cpus: 0.05, command: [busybox, wget, -O-, '{}/schedule'], deploy: {{{only}}}, \
