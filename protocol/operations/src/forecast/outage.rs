@@ -31,7 +31,7 @@ pub enum Cause {
     /// No other machine meets the service's placement rules.
     Placement,
     /// The service uses data or a device that no other machine is known to have.
-    LocalData,
+    LocalData = 8,
     /// No other machine serves the address at which clients connect.
     Address,
     /// Machines behind different routers lose their only relay.
@@ -41,8 +41,9 @@ pub enum Cause {
     /// The tasks may fit only in some orders of placement, and the cluster is too large to try those.
     Tight,
     /// Any other cause, such as a dependency or a long `lost_after`.
+    // serde requires this variant to be last. It keeps its released number, which programs can read with `as`.
     #[serde(other)]
-    Other,
+    Other = 7,
 }
 
 impl Cause {
