@@ -130,7 +130,7 @@ def _enum(syntax: Syntax, item: Json) -> Iterator[str]:
     arms = [" => ".join(_pattern(syntax, f"It::{one['name']}", one)) for one in variants]
     if "non_exhaustive" in item["attrs"]:
         arms.append("_ => ()")
-    elif variants and all(one["inner"]["variant"]["kind"] == "plain" for one in variants):
+    if variants and all(one["inner"]["variant"]["kind"] == "plain" for one in variants):
         value, casts = -1, []
         for one in variants:
             explicit = one["inner"]["variant"]["discriminant"]

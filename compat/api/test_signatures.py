@@ -14,6 +14,7 @@ SAMPLE = """
 pub struct Other;
 pub enum Choice { One, Two { count: u8 } }
 pub enum Level { Low, High }
+#[non_exhaustive] pub enum Cause { Room, Unknown }
 pub const LIMIT: u8 = 1;
 pub async fn wait(name: &str) {}
 impl Closed { pub fn get(&self, key: &str) -> &str { &self.name } }
@@ -46,6 +47,8 @@ def errors(tmp_path_factory):
     ("old", "new"),
     [
         ("pub size: u8", "pub size: u8, pub more: u8"),
+        ("Room, Unknown", "Room, Unknown, Relay"),
+        ("Room, Unknown", "Room, Relay = 2, Unknown = 1"),
         ("fn flush(&self) {}", "fn flush(&self) {} fn close(&self) {}"),
         ("pub struct Other;", "mod moved { pub struct Renamed; } pub use moved::Renamed as Other;"),
     ],
@@ -67,6 +70,7 @@ def test_a_compatible_change_compiles(errors, old, new):
         ("One,", "One, Three,", "E0004"),
         ("count: u8", "count: u8, more: u8", "E0027"),
         ("Low, High", "High, Low", "E0080"),
+        ("Room, Unknown", "Room, Relay, Unknown", "E0080"),
         ("LIMIT: u8", "LIMIT: u16", "E0308"),
         ("wait(name: &str)", "wait(name: &'static str)", "E0521"),
         ("&str) {}", "&str) { let held = std::rc::Rc::new(1); async {}.await; }", "cannot be sent"),

@@ -15,3 +15,7 @@ mod release_5dfb702c;
 #[allow(warnings, unused_must_use, clippy::all)]
 #[path = "../releases/293ea295/signatures.rs"]
 mod release_293ea295;
+
+#[rustfmt::skip]
+#[path = "../releases/293ea295/discriminants.rs"]
+mod discriminants_293ea295;
