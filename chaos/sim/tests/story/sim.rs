@@ -31,7 +31,7 @@ const RARE_BUG_SEED_FIRST: &[(&str, u64)] = &[
     ("ignore-permits", 131),
     ("jump-gaps", 129),
     ("jump-the-queue", 128),
-    ("keep-forks", 169),
+    ("keep-forks", 274),
     ("keep-subnet", 132),
     ("keep-void-admissions", 133),
     ("lose-revocations", 133),
