@@ -101,6 +101,12 @@ fn an_original_asks_again_for_the_records_of_its_clone() {
     assert_eq!(run(&Settings { machines: 3, ..settings(960) }).violations, []);
 }
 
+/// In this seed, one side of a partition delivers an incident that the other side withdraws.
+#[test]
+fn an_incident_of_one_side_of_a_partition_is_resolved() {
+    assert_eq!(run(&settings(218)).violations, []);
+}
+
 #[test]
 fn some_seeds_have_members_of_an_earlier_version() {
     let mixed = (1..=1_000).filter(|seed| !Plan::draw(*seed, 10).earlier.is_empty()).count();

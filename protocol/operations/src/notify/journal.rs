@@ -58,7 +58,7 @@ pub(super) struct Attempt {
     pub error: Option<String>,
 }
 
-/// One incident and its latest event. The order of the fields decides which of two entries is the later.
+/// One incident and its latest event.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Entry {
@@ -98,6 +98,17 @@ impl Entry {
         self.is_sent = true;
         self.detail.take_if(|_| !self.is_open);
     }
+
+    /// Whether the incident ended without any event. Another sender may still have delivered its start.
+    fn is_withdrawn(&self) -> bool {
+        !self.is_open && self.step == 0
+    }
+
+    /// Of two entries, the one with the greater rank is the later. A delivered start outranks a withdrawal, because
+    /// it needs a recovery.
+    fn rank(&self) -> (u64, u32, bool, u64, &Self) {
+        (self.episode, self.step, self.is_sent && !self.is_withdrawn(), self.at, self)
+    }
 }
 
 impl Journal {
@@ -118,7 +129,7 @@ impl Journal {
         // An old entry that only one journal has is one that the other has finished and forgotten.
         self.entries.retain(|key, entry| entry.at > other.horizon || other.entries.contains_key(key));
         for (key, entry) in &other.entries {
-            if self.entries.get(key).map_or(entry.at > self.horizon, |own| entry > own) {
+            if self.entries.get(key).map_or(entry.at > self.horizon, |own| entry.rank() > own.rank()) {
                 self.entries.insert(*key, entry.clone());
             }
         }
@@ -134,7 +145,10 @@ impl Journal {
             Some(open) if open.is_open => Entry { step: open.step.saturating_add(open.is_sent.into()), ..open },
             Some(ended) => {
                 let flaps = if now.saturating_sub(ended.at) < FLAP_MS { ended.flaps.saturating_add(1) } else { 0 };
-                Entry { episode: ended.episode.saturating_add(1), flaps, is_doubtful, ..Entry::default() }
+                // A withdrawn incident keeps its ID. A new one would replace a start that another sender delivered.
+                let episode = ended.episode.saturating_add(u64::from(!ended.is_withdrawn()));
+                let at = if ended.is_withdrawn() { ended.at } else { 0 };
+                Entry { episode, at, flaps, is_doubtful, ..Entry::default() }
             }
             None => Entry { episode: self.floor.saturating_add(1), is_doubtful, ..Entry::default() },
         };
@@ -162,6 +176,7 @@ impl Journal {
         entry.at = now.max(self.horizon.max(entry.at).saturating_add(1));
         // A machine that could reach neither its peers nor the target was most likely the one that failed.
         if entry.is_doubtful && !is_known {
+            entry.step = 0;
             entry.mark_sent();
         }
     }
@@ -170,7 +185,12 @@ impl Journal {
     pub fn attempted(&mut self, sent: &[(u64, Entry)], error: Option<String>, now: u64) {
         let failures = if error.is_some() { self.last.failures.saturating_add(1) } else { 0 };
         for (key, sent) in sent.iter().filter(|_| error.is_none()) {
-            self.entries.get_mut(key).filter(|entry| **entry == *sent).into_iter().for_each(Entry::mark_sent);
+            let mut delivered = sent.clone();
+            delivered.mark_sent();
+            // A merge may have replaced the entry during the attempt.
+            if let Some(entry) = self.entries.get_mut(key).filter(|entry| delivered.rank() > entry.rank()) {
+                *entry = delivered;
+            }
         }
         self.turn = self.turn.saturating_add(u64::from(failures > 0 && failures.is_multiple_of(ATTEMPTS_PER_SENDER)));
         let error = error.map(|error| shortened(&error, TEXT_BYTES_MAX));

@@ -71,6 +71,54 @@ fn an_incident_has_one_event_for_its_start_each_stage_and_its_recovery() {
     assert_ne!(bench.run(60, &[down("m1")])[0][0].incident, events[0].incident);
 }
 
+/// A sender that reached neither its peers nor the target, and saw m1 fail and return this often.
+fn cut_off(failures: usize) -> Bench {
+    let mut bench = Bench::new();
+    bench.is_reachable = false;
+    bench.now.is_minority = true;
+    for _ in 0..failures {
+        bench.run(60, &[down("m1")]);
+        bench.run(60, &[]);
+    }
+    bench
+}
+
+#[test]
+fn a_delivered_incident_is_resolved_although_a_cut_off_sender_withdrew_it() {
+    for failures in [1, 2] {
+        let mut connected = Bench::new();
+        let start = connected.run(60, &[down("m1")]).concat();
+        let isolated = cut_off(failures);
+        for (own, other) in [(&connected, &isolated), (&isolated, &connected)] {
+            let mut healed = Bench::taking_over(&own.journal, isolated.now.wall);
+            healed.journal.merge(&other.journal);
+            let events = healed.run(600, &[]).concat();
+            let events = Vec::from_iter(events.iter().map(|event| (event.state, &event.incident)));
+            assert_eq!(events, [(Resolved, &start[0].incident)]);
+        }
+    }
+}
+
+#[test]
+fn an_incident_that_is_withdrawn_during_its_delivery_is_resolved() {
+    let mut bench = Bench::new();
+    bench.journal.open(key_of(&down("m1")), &down("m1"), bench.now.wall, true);
+    let sent = Vec::from_iter(bench.journal.entries.clone());
+    bench.journal.merge(&cut_off(1).journal);
+    bench.journal.attempted(&sent, None, bench.now.wall);
+    assert_eq!(bench.states(600, &[]), [Resolved]);
+}
+
+#[test]
+fn a_withdrawn_incident_can_begin_again_after_the_clock_went_back() {
+    let withdrawn = cut_off(1).journal;
+    let mut bench = Bench::taking_over(&withdrawn, 0);
+    bench.journal.open(key_of(&down("m1")), &down("m1"), 0, false);
+    bench.journal.merge(&withdrawn);
+    assert!(bench.journal.entries.values().all(|entry| entry.is_open));
+    assert_eq!(bench.states(600, &[down("m1")]), [Firing]);
+}
+
 #[test]
 fn short_and_flapping_troubles_send_few_messages() {
     let mut bench = Bench::new();
