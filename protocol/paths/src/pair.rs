@@ -219,6 +219,11 @@ impl Pair {
         retry_after(self.current().map_or(FIRST_ROUND_TRIP, |route| route.round_trip))
     }
 
+    /// How long the known routes get to show life before a connection is dialled.
+    pub fn dial_delay(&self) -> Micros {
+        SECOND.max(2 * self.retry())
+    }
+
     /// When the probe on the current route counts as lost.
     pub fn overdue_at(&self) -> Option<Micros> {
         Some(self.current()?.asked? + self.retry())
@@ -248,7 +253,7 @@ impl Pair {
 
     /// Starts a search, or starts the running one over.
     pub fn start_search(&mut self, reason: Reason, now: Micros) {
-        let dial_at = self.search.map_or(now + SECOND.max(2 * self.retry()), |search| search.dial_at);
+        let dial_at = self.search.map_or(now + self.dial_delay(), |search| search.dial_at);
         let calling = self.search.is_some_and(|search| search.reason == Reason::Call);
         self.search =
             Some(Search { reason: if calling { Reason::Call } else { reason }, rounds: 0, last: None, dial_at });

@@ -218,6 +218,10 @@ impl Paths {
         if relayed && !peer.reachable && !self.own_observed().is_empty() {
             return;
         }
+        // A connection that delivers packets only lacks an answer. The peer would adopt another one, and dial in turn.
+        if pair.routes.iter().any(|route| route.via.is_tcp() && within(route.heard, pair.dial_delay(), now)) {
+            return;
+        }
         let pending = |address| pair.routes.iter().any(|route| route.dialled == Some(address) && route.heard.is_none());
         let foreign = peer.addresses.iter().copied().filter(|address| !self.local.addresses.contains(address));
         for address in foreign.take(MAX_DIALS).filter(|&address| !pending(address)).collect::<Vec<_>>() {

@@ -179,6 +179,11 @@ fn a_few_lost_probes_neither_move_a_path_nor_make_it_silent() {
 }
 
 #[test]
+fn two_machines_without_udp_do_not_dial_each_other_in_turn() {
+    random_faults(1323, None).unwrap();
+}
+
+#[test]
 #[ignore = "takes minutes"]
 fn many_seeds_pass() {
     let seeds = rialto_test_support::seeds(2000);
