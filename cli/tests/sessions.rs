@@ -1,12 +1,13 @@
-//! Tests of commands that hold a connection or a lease: `exec`, `volume backup`, `lock` and `machine drain`.
+//! Tests of commands that hold a connection or a lease: `exec`, `port-forward`, `volume backup`, `lock` and `machine drain`.
 
 mod program;
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Child, Stdio};
 use std::sync::mpsc;
 use std::thread::sleep;
 use std::time::Duration;
@@ -40,6 +41,49 @@ fn exec_can_be_interrupted_while_input_is_blocked() {
         child.wait().unwrap();
     }
     assert_eq!(ended.and_then(|status| status.code()), Some(130));
+}
+
+/// Starts `port-forward`, and connects to its local port.
+fn forwarded(socket: &Path) -> (Child, TcpStream) {
+    let mut command = rialto(socket, "port-forward shop.db :5432");
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut line = String::new();
+    BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    let stream = TcpStream::connect(line.split(' ').next().unwrap()).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    (child, stream)
+}
+
+#[test]
+fn the_end_of_port_forward_resets_its_open_connections() {
+    let (_dir, peer) = peer(|_, response| {
+        let mut session = response.session();
+        let _ = session.write_all(&Frame::Output(b"half".to_vec()).encode());
+        let _ = session.read_to_end(&mut Vec::new());
+    });
+    for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGKILL] {
+        let (mut child, mut stream) = forwarded(&peer.socket);
+        stream.read_exact(&mut [0; 4]).unwrap();
+        kill(Pid::from_raw(child.id() as i32), signal).unwrap();
+        child.wait().unwrap();
+        assert_eq!(stream.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset), "{signal}");
+    }
+}
+
+#[test]
+fn a_complete_forwarded_stream_ends_without_a_reset() {
+    let (_dir, peer) = peer(|_, response| {
+        let mut session = response.session();
+        let frames = [Frame::Output(b"whole".to_vec()).encode(), Frame::Ended(0).encode()];
+        let _ = session.write_all(&frames.concat());
+        let _ = session.read_to_end(&mut Vec::new());
+    });
+    let (mut child, mut stream) = forwarded(&peer.socket);
+    let mut received = String::new();
+    let ended = stream.read_to_string(&mut received).map_err(|error| error.kind());
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert_eq!((ended, received.as_str()), (Ok(5), "whole"));
 }
 
 #[test]

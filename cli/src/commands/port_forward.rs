@@ -6,6 +6,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::select_all;
+use nix::libc::linger;
+use nix::sys::socket::{setsockopt, sockopt};
 use rialto_client::{Client, Error, SessionReader, SessionWriter};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::Frame;
@@ -63,15 +65,16 @@ pub async fn port_forward(client: &Client, out: Output, forward: PortForward) ->
                 _ => {}
             },
             (accepted, index, _) = accepting => match accepted {
-                Ok((stream, _)) if connections.len() >= CONNECTIONS_MAX => {
+                Ok((stream, _)) => {
+                    // A reset keeps the local program from taking a cut stream for a complete one. It is the default,
+                    // because this process may end at any time.
                     let _ = stream.set_zero_linger();
-                    if !std::mem::replace(&mut is_refusing, true) {
+                    if connections.len() < CONNECTIONS_MAX {
+                        is_refusing = false;
+                        connections.spawn(serve(client.clone(), name.clone(), rows[index].port, stream));
+                    } else if !std::mem::replace(&mut is_refusing, true) {
                         report(format!("warning: refusing new connections while {CONNECTIONS_MAX} are open"));
                     }
-                }
-                Ok((stream, _)) => {
-                    is_refusing = false;
-                    connections.spawn(serve(client.clone(), name.clone(), rows[index].port, stream));
                 }
                 Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
             },
@@ -84,9 +87,9 @@ async fn serve(client: Client, name: String, port: u16, mut stream: TcpStream) -
         Ok((reader, writer)) => carry(&name, &mut stream, reader, writer).await,
         Err(error) => Err(error),
     };
-    if result.is_err() {
-        // A reset keeps the local program from taking a cut stream for a complete one.
-        let _ = stream.set_zero_linger();
+    if result.is_ok() {
+        // The stream is complete, so the kernel must deliver the rest of it.
+        let _ = setsockopt(&stream, sockopt::Linger, &linger { l_onoff: 0, l_linger: 0 });
     }
     drop(stream);
     match result {
