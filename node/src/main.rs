@@ -4,6 +4,7 @@
 //! itself.
 
 mod allocator;
+mod resident;
 
 use std::ffi::{CString, NulError};
 use std::io::{self, BufRead, IsTerminal, Read, Write};
@@ -58,10 +59,12 @@ pub(crate) fn main() -> ExitCode {
     }
     if role.as_ref().is_some_and(|role| role == "proxy") {
         run_beside_shims("proxy");
+        resident::lock_code();
         rialto_node_proxy::proxy_main(args);
     }
     if role.as_ref().is_some_and(|role| role == "tunnel") {
         run_beside_shims("tunnel");
+        resident::lock_code();
         rialto_node_tunnel::tunnel_main(args);
     }
     if role.as_ref().is_some_and(|role| role == "foresee") {
@@ -184,6 +187,7 @@ fn run(settings: Settings) -> anyhow::Result<()> {
     // SAFETY: the process has one thread.
     unsafe { std::env::remove_var(BACKUP_PASSPHRASE_VARIABLE) };
     peer::restore(config.restore.as_deref(), &dir, passphrase)?;
+    resident::lock_code();
     let installation = Installation::register(VERSION, dir.path(), &settings.upgrade_keys);
     wait_for(peer::run_with(settings, dir))??;
     installation.map_or(Ok(()), Installation::hand_over).context("cannot start the supervisor of the upgrade")

@@ -1,6 +1,6 @@
 //! `rialto run` with real containers: exit codes, limits and isolation.
 
-use crate::three;
+use crate::{assert_code_is_locked, three};
 
 #[test]
 fn run_returns_the_tasks_exit_code() {
@@ -43,6 +43,8 @@ fn short_runs_show_their_output_and_silent_ones_their_exit_code() {
 fn limits_are_enforced_and_host_data_is_hidden() {
     let Some(lab) = three() else { return };
     let run = |arguments: &[&str]| lab.machine(0).cli(&[&["run"], arguments].concat()).unwrap();
+
+    assert_code_is_locked(lab.machine(0).pid().unwrap());
 
     // `tail` buffers its endless input until it exceeds the memory limit.
     let output = run(&["--memory", "32m", "--name", "glutton", "host", "--", "tail", "/dev/zero"]);

@@ -263,3 +263,10 @@ pub fn steward(lab: &Lab, at: usize, app: &str) -> String {
     let app: rialto_protocol::api::App = lab.machine(at).api(&format!("/v1/apps/{app}")).expect("the app");
     app.steward.expect("a steward")
 }
+
+/// Asserts that the kernel cannot reclaim the code of a process. `make guest-volumes` shows why that matters.
+pub fn assert_code_is_locked(pid: impl std::fmt::Display) {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let kib = |field| status.split_once(field).unwrap().1.split_whitespace().next().unwrap().parse::<u64>().unwrap();
+    assert!(kib("VmLck:") >= kib("VmExe:"), "{status}");
+}

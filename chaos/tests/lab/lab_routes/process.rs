@@ -10,7 +10,7 @@ use rialto_chaos::netns::{Binaries, Machine, until};
 use super::backend_file;
 use super::client::Client;
 use crate::lab_namespace_network::PROBE;
-use crate::{TIMEOUT, cluster_of, in_namespace, tool, wait_for_output};
+use crate::{TIMEOUT, assert_code_is_locked, cluster_of, in_namespace, tool, wait_for_output};
 
 /// The routed task has no route to any machine. Both tasks are confined, and only the first machine runs any.
 const APP: &str = "networks: {back: {internal: true}}
@@ -98,6 +98,7 @@ fn every_machine_serves_a_route_across_crashes_restarts_and_upgrades() {
     {
         assert!(status.contains(line), "{line} in {status}");
     }
+    assert_code_is_locked(killed);
     kill(Pid::from_raw(killed), Signal::SIGKILL).unwrap();
     wait_until("the end of the proxy", || !proxies(lab.machine(1)).contains(&killed));
     let mut connection = BufReader::new(connect(1, 80).unwrap());
