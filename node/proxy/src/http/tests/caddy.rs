@@ -9,7 +9,8 @@ use sha2::{Digest, Sha256};
 
 use super::*;
 
-const CONFIG: &str = "{\nadmin off\nauto_https off\nservers {\nprotocols h1 h2c\n}\n}\n\
+/// Without `enable_full_duplex`, Caddy sometimes cuts off a prompt response to a request that has a body.
+const CONFIG: &str = "{\nadmin off\nauto_https off\nservers {\nprotocols h1 h2c\nenable_full_duplex\n}\n}\n\
     http://a.test:8080 {\nbind 127.0.0.1\nreverse_proxy TASK\n}\n";
 /// The headers that belong to one connection, or that a proxy writes itself.
 const OWN: [&str; 13] = [
