@@ -1,4 +1,4 @@
-# Builds the files of `make dist` for a tag such as v0.1.3, and attaches them to the tag's release.
+# Builds the files of `make dist` for a tag such as v0.1.4, and attaches them to the tag's release.
 name: Release
 
 on:

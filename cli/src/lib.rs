@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! `rialto`, the command-line client of a Rialto cluster.
 //!
 //! `args` defines the grammar and the help, `commands` implements each command, and `peer` selects the peer to connect

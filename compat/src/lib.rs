@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Records the behavior of a Rialto release and checks the current code against the recording.
 //!
 //! The program `record-release` and the tests share this library. `compat/README.md` lists the pinned interfaces.

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The lock group: a small replicated key-value store, and the only part of Rialto that uses consensus.
 //!
 //! One, three or five peers, the *voters*, replicate a [`Store`] with etcd's data model: keys have revisions and may be

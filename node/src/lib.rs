@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The Rialto daemon, `rialtod`: runs the protocol on a real machine.
 //!
 //! Start with [`peer`], which assembles the other modules, and [`driver`], which runs the brain.

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The deterministic core of Rialto, a container scheduler without a master.
 //!
 //! Every machine runs a *peer*. All peers replicate the *ledger*, a set of signed records. An app's desired state is a

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Files that are verified when they are read. The ledger, the lock store and the daemon's state files use them.
 //!
 //! - [`database`]: a redb file that detects damaged pages and lost commits.

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Reports tests that cannot run on this machine, selects the size of a test, and polls for conditions.
 //!
 //! The Rust test harness has no "skipped" result, so a test that returns early counts as passed. Such a test calls [`skip`]

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Fuzz targets for Rialto's own parsers. `scripts/fuzz` runs them under libFuzzer.
 //!
 //! Each module has the check for one parser and the valid inputs from which the fuzzer starts. A check panics if the

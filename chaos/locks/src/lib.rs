@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! A deterministic simulator for the lock group.
 //!
 //! It runs the production replicas on simulated machines with power loss, message loss, clock drift and pauses. Clients

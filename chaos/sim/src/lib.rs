@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! A deterministic simulator that runs the production brain under injected faults.
 //!
 //! A seed determines the workload and the faults, and the invariants are checked throughout the run. The simulator

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Simulates the copies of a block volume under torn writes, partitions and power loss.
 //!
 //! Each machine runs the real state machine and store on a simulated disk. The network, the register, the brains and the

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The text of `--version`, with the commit that a program was built from.
 //!
 //! A build script would make cargo recompile its package's library, and all that depends on it, after each commit. This

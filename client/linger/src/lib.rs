@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! A lingering close for HTTP/1 servers (RFC 9112, section 9.6).
 //!
 //! A server that refuses a request often responds before it has read the body. If it then closes the connection, the

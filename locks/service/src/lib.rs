@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Runs a lock group replica on a real machine and serves the etcd v3 API.
 //!
 //! [`start`] runs the replica on its own task and its log on its own thread, and returns a [`Group`] handle. The caller

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Obtains and inspects the certificates of routes. The crate knows nothing about the cluster, and stores nothing.
 //!
 //! | Source of a [`Certificate`] | Entry point |

@@ -1,6 +1,6 @@
-//! The HTTP API under `/v1/` and `/metrics`. Every peer serves it to users and, over the mesh, to other peers.
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
 //!
-//! This crate is internal to `rialto-node`, which re-exports its released items.
+//! The HTTP API under `/v1/` and `/metrics`. Every peer serves it to users and, over the mesh, to other peers.
 //!
 //! A peer fills in a [`State`], builds the [`router`] and serves it on a Unix socket ([`serve_socket`]), optionally on
 //! TCP ([`serve_tcp`]), and on each stream that another peer opens ([`serve_stream`]).

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! One machine's files of the audit log: its own entries, and its copies of other machines' files.
 //!
 //! A file has one entry per line, in JSON. A later line with the same ID replaces an earlier one. Only the process that

@@ -1,6 +1,6 @@
-//! The parts of the daemon that all its other crates share.
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
 //!
-//! This crate is internal to `rialto-node`, which re-exports its released items.
+//! The parts of the daemon that all its other crates share.
 //!
 //! | Module | Purpose |
 //! |---|---|

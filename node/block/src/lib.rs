@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Block volumes on a real machine: the process of each copy, and the daemon's access to those processes.
 //!
 //! | Module | Runs in | Purpose |

@@ -1,6 +1,6 @@
-//! The DNS server, which resolves services, tasks and machines from this peer's ledger.
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
 //!
-//! This crate is internal to `rialto-node`, which re-exports its released items.
+//! The DNS server, which resolves services, tasks and machines from this peer's ledger.
 //!
 //! [`Dns::bind`] binds the sockets, and [`Dns::serve`] runs until the peer shuts down. Responses are read from the
 //! brain and have a TTL of one second. UDP responses are also cached here for 50 ms.

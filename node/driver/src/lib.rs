@@ -1,6 +1,6 @@
-//! Runs the [`Brain`] on its own thread: feeds it events and performs its effects.
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
 //!
-//! This crate is internal to `rialto-node`, which re-exports its released items.
+//! Runs the [`Brain`] on its own thread: feeds it events and performs its effects.
 //!
 //! There are four inputs: durability reports from the store, [`Event`]s from the mesh and the executor, [`Call`]s from
 //! the API, and the brain's own deadline. The driver drains the queued input, performs the effects in order, and only

@@ -1,6 +1,6 @@
-//! Runs tasks in containers.
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
 //!
-//! This crate is internal to `rialto-node`, which re-exports its released items.
+//! Runs tasks in containers.
 //!
 //! Each container belongs to a *shim*: a small process that keeps running when the daemon stops. The daemon never calls
 //! the container library itself.

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Holds floating addresses on this machine. The caller decides when.
 //!
 //! - `kernel` finds the interface for an address, and adds or removes the address.

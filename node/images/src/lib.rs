@@ -1,6 +1,6 @@
-//! This machine's image store: names, content-addressed blobs and unpacked layers.
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
 //!
-//! This crate is internal to `rialto-node`, which re-exports its released items.
+//! This machine's image store: names, content-addressed blobs and unpacked layers.
 //!
 //! ```text
 //! images/names/NAME.json      the digest, size and origin of a named image, with a checksum

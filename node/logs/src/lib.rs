@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The compressed logs of a machine's tasks, and their search. All functions that use the disk block.
 //!
 //! | Module | Purpose |

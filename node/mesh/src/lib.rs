@@ -1,6 +1,6 @@
-//! The mesh: connections between peers. This is the only crate that uses libp2p.
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
 //!
-//! This crate is internal to `rialto-node`, which re-exports its released items.
+//! The mesh: connections between peers. This is the only crate that uses libp2p.
 //!
 //! A peer listens on one TCP port. Every connection is encrypted and mutually authenticated (Noise) and multiplexes
 //! streams (yamux). Each stream has a versioned protocol:

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The decisions of one copy of a block volume: ordering, resync and recovery. It has no clock, socket, file or thread.
 //!
 //! A driver keeps one [`Mirror`] behind one lock. It passes each [`Input`] to [`Mirror::handle`], and carries out the

@@ -1,6 +1,6 @@
-//! Task networking.
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
 //!
-//! This crate is internal to `rialto-node`, which re-exports its released items.
+//! Task networking.
 //!
 //! Each task has its own network namespace with one veth interface, whose other end is a port of the machine's bridge.
 //! The host routes all of a task's traffic, including traffic to other tasks on the same machine.

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The delivery of messages to webhooks, chat services and mail servers.
 //!
 //! | Module | Contents |

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The client of an OpenID Connect provider.
 //!
 //! It keeps nothing about a sign-in, so one peer can finish what another has begun.

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Forwards the logs of this machine's tasks by OTLP over HTTP.
 //!
 //! A thread copies new lines from the tasks' log files to a buffer on disk, and one sender per receiver empties that

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Connections to the addresses that users name, such as webhooks, mail servers and log receivers.
 //!
 //! A peer makes these connections from its machine's own network, where the firewall rules for tasks do not apply. A

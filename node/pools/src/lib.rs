@@ -1,4 +1,6 @@
-//! The daemon's side of machine pools. This crate is internal to `rialto-node`.
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
+//! The daemon's side of machine pools.
 //!
 //! | Module | Contents |
 //! |---|---|

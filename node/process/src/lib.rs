@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Child processes that outlive the daemon: the proxy, the tunnel and the copies of block volumes.
 //!
 //! | Module | Runs in | Purpose |

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The HTTP proxy that serves the routes, and the daemon's access to its process.
 //!
 //! | Module | Runs in | Purpose |

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Runs the daemon's background work, and records how each worker is doing.
 //!
 //! [`Name`] is the table of all workers. The runner backs off after an error, restarts a worker after a panic, and ends it

@@ -1,6 +1,6 @@
-//! The state and resources of one task. The daemon, the shim and `rialtod enter` share this code.
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
 //!
-//! This crate is internal to `rialto-node`, which re-exports its released items.
+//! The state and resources of one task. The daemon, the shim and `rialtod enter` share this code.
 //!
 //! | Module | Purpose |
 //! |---|---|

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The encrypted tunnel between machines: WireGuard in the process `rialtod tunnel`, which outlives the daemon.
 //!
 //! | Module | Purpose |

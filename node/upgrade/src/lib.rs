@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The verification and installation of a package on this machine.
 //!
 //! The new version runs on trial before anything is installed, so a crash or a reboot brings back the old one. The

@@ -1,6 +1,8 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The background work behind the API's features. Each worker runs under [`rialto_node_runner`].
 //!
-//! This crate is internal to `rialto-node`. The API fills in a `Context`, implements `Host`, and calls `start`.
+//! The API fills in a `Context`, implements `Host`, and calls `start`.
 //! A module's log target is its path below `rialto_node::api`, so a module that logs keeps its path.
 //!
 //! | Module | Contents |

@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The decisions of image builds, which `rialto deploy`, sources and the building peer share. This crate has no I/O.
 //!
 //! | Module | Contents |

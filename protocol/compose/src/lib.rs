@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Parses app files in the [Compose format](https://compose-spec.io) into an [`AppSpec`].
 //!
 //! Loading has three steps:

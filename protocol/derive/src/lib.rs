@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! The derive macro behind `rialto_data::build!`.
 
 use proc_macro::{Spacing, TokenStream, TokenTree};

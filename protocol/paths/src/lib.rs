@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Chooses the path of the tunnel to each machine.
 //!
 //! [`Paths`] is a deterministic state machine without sockets, clocks or cryptography. The tunnel's process owns those, and

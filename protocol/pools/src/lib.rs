@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Decides when a machine pool grows and shrinks. This crate performs no I/O.
 //!
 //! The driver keeps one [`Controller`] for each of the [controlled pools](rialto_protocol::view::View::controlled_pools).

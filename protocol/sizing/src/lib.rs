@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! Summaries of measured use, and the reservations that they recommend. This crate performs no I/O.
 //!
 //! - `meter`: turns a task's samples into peaks, and decides when a machine reports them.

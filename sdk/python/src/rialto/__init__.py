@@ -28,7 +28,7 @@ from .logs import Output
 from .specs import ServiceOptions, service
 from .tasks import Run, Task, TaskStatus
 
-__version__ = "0.1.3"
+__version__ = "0.1.4"
 
 __all__ = [
     "ApiError",
