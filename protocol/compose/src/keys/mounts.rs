@@ -18,8 +18,8 @@ pub const VOLUME: Level = Level {
         supported(
             "x-rialto",
             Map(&VOLUME_EXTENSION),
-            "see [Mirrors](../apps/mirrors.md#settings), [Backups](../apps/volume-backups.md) and \
-             [Stateful systems](../apps/volumes.md#stateful-systems)",
+            "see [Mirrors](../data/mirrors.md), [Backups](../data/back-up.md) and \
+             [Volumes](../data/volumes.md)",
         ),
         only("driver", &["local"], "volumes are local to a machine"),
         supported("driver_opts", Map(&DRIVER_OPTIONS), "a host path or a file system instead of a managed volume"),
@@ -161,7 +161,7 @@ pub const MOUNT: Level = Level {
         supported(
             "source",
             Text,
-            "a volume of this file, a [local path](../apps/files.md#local-paths), or an absolute path \
+            "a volume of this file, a [local path](../apps/files-and-secrets.md#local-paths), or an absolute path \
              that machines allow",
         ),
         supported("target", Text, ""),

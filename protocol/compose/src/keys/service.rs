@@ -91,7 +91,7 @@ pub const SERVICE: Level = Level {
         supported(
             "volumes",
             List(&Either(&[Text, Needs(&MOUNT, &["type"])])),
-            "named volumes, bind mounts that the machine allows, and tmpfs; see [Volumes](../apps/volumes.md)",
+            "named volumes, bind mounts that the machine allows, and tmpfs; see [Volumes](../data/volumes.md)",
         ),
         supported("configs", List(&Either(&[Text, Map(&FILE)])), ""),
         supported("secrets", List(&Either(&[Text, Map(&SECRET_FILE)])), ""),
