@@ -1,4 +1,5 @@
-//! Runs the tutorial and the recovery pages on real peers. The commands come from the pages, at run time.
+//! Runs the tutorial, the recovery pages and the page on restoring on real peers. The commands come from the pages, at
+//! run time.
 //!
 //! A test causes each page's symptom, follows the page section by section, and checks the result. The pages share two
 //! clusters, because a cluster with a mirror and backups is slow to set up.
@@ -42,6 +43,8 @@ fn the_tutorial_ends_with_an_app_that_survives_a_deletion_and_the_loss_of_all_ma
 
     reader.follow(&mut tutorial, "Clean up");
     tutorial.finish();
+    // This secret belongs to the wiki, not to the tutorial.
+    reader.run("rialto secret rm backup");
     reader.wait(
         "left=$(rialto app ls; rialto volume ls; rialto secret ls; rialto notify ls)
         [[ ! $left =~ notes|backup|ops|pulse ]]",
@@ -74,8 +77,7 @@ fn there_is_no_other_recovery_page() {
     let entries = fs::read_dir(example("../docs/recovery")).unwrap();
     let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
     names.sort();
-    let tested =
-        ["README.md", "dead-machine.md", "deleted-data.md", "everything-gone.md", "full-disk.md", "lost-quorum.md"];
+    let tested = ["README.md", "dead-machine.md", "everything-gone.md", "full-disk.md", "lost-quorum.md"];
     assert_eq!(names, tested);
     Page::open("recovery/README.md").finish();
 }
@@ -102,9 +104,9 @@ fn recover_deleted_data(reader: &mut Reader) {
     let delete = "import sqlite3; db = sqlite3.connect('/data/notes.db'); db.execute('delete from notes'); db.commit()";
     reader.run(&format!("rialto exec notes.web -- python3 -c \"{delete}\"; {CURL} -d '{LATE_NOTE}'"));
 
-    let mut page = Page::open("recovery/deleted-data.md");
+    let mut page = Page::open("data/restore.md");
     reader.log_in(0);
-    assert_eq!(reader.follow(&mut page, "Recognise it"), format!("{LATE_NOTE}\n"));
+    assert_eq!(reader.follow(&mut page, "Restore one volume"), format!("{LATE_NOTE}\n"));
     for step in ["1.", "2.", "3."] {
         reader.follow(&mut page, step);
     }
@@ -213,7 +215,8 @@ fn recover_quorum(reader: &mut Reader) {
 /// Deploys [`WIKI`] on a machine, writes a file to each volume, and backs up `wiki/pages`.
 fn deploy_wiki(reader: &Reader, machine: &str) {
     reader.run(&format!(
-        "rialto volume create wiki/pages --machine {machine}
+        "rialto secret create backup ~/notes/backup.env
+        rialto volume create wiki/pages --machine {machine}
         rialto volume create wiki/uploads --machine {machine}
         echo \"{WIKI}\" | rialto deploy --app wiki -f -
         rialto exec wiki.web -- sh -c 'echo kept | tee /pages/file /uploads/file'
