@@ -78,12 +78,15 @@ fn mentioned_pages_of_the_manual_exist() {
     assert!(checked > 0 && broken.is_empty(), "missing pages:\n{}", broken.join("\n"));
 }
 
+/// The manual's index lists the pages for users, and `ARCHITECTURE.md` lists the design notes.
 #[test]
-fn the_index_lists_every_page_of_the_manual() {
+fn an_index_lists_every_page_of_the_manual() {
     let docs = root().join("docs");
-    let index = fs::read_to_string(docs.join("README.md")).unwrap();
     for (path, _) in text_files(&docs).iter().filter(|(path, _)| !path.ends_with("README.md")) {
-        let page = path.strip_prefix(&docs).unwrap().display();
-        assert!(index.contains(&format!("]({page})")), "docs/README.md does not link to {page}");
+        let is_note = path.starts_with(docs.join("design"));
+        let index = if is_note { root().join("ARCHITECTURE.md") } else { docs.join("README.md") };
+        let page = path.strip_prefix(index.parent().unwrap()).unwrap().display();
+        let text = fs::read_to_string(&index).unwrap();
+        assert!(text.contains(&format!("]({page})")), "{} does not link to {page}", index.display());
     }
 }
