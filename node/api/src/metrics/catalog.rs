@@ -84,7 +84,7 @@ catalog! {
         TASK_RUNNING: GAUGE "rialto_task_running" [namespace, app, service, task]
             "1 if the task runs, and 0 while it starts, waits for a restart or stops";
         TASK_SPARE: GAUGE "rialto_task_spare" [namespace, app, service, task]
-            "1 for a [spare](../apps/spare.md) task; absent for an ordinary one";
+            "1 for a [spare](../programs/batch.md#spare-capacity) task; absent for an ordinary one";
         TASK_HEALTHY: GAUGE "rialto_task_healthy" [namespace, app, service, task]
             "1 if the task is healthy and 0 if it is unhealthy; absent until a health check has decided";
         TASK_RESTARTS: COUNTER "rialto_task_restarts" [namespace, app, service, task]
@@ -142,7 +142,8 @@ catalog! {
     }
 
     "Notifications",
-    "Every peer reports each [target](../clusters/notifications.md). `namespace` is empty for a target of the cluster." {
+    "Every peer reports each [target](../clusters/monitoring.md#notifications). `namespace` is empty for a target \
+     of the cluster." {
         NOTIFY_FAILED: GAUGE "rialto_notification_failed" [namespace, target]
             "1 if the latest attempt to deliver a message failed";
     }
@@ -153,7 +154,7 @@ catalog! {
     }
 
     "Backups of volumes",
-    "A volume's machine reports its [backup](../apps/volume-backups.md). While that machine is down, every peer does." {
+    "A volume's machine reports its [backup](../data/back-up.md). While that machine is down, every peer does." {
         VOLUME_BACKUP_AGE: GAUGE "rialto_volume_backup_age_seconds" [namespace, volume]
             "Time since the last stored backup began; absent until there is one";
         VOLUME_BACKUP_FAILED: GAUGE "rialto_volume_backup_failed" [namespace, volume]

@@ -10,7 +10,7 @@ use crate::openapi::signature::Ndjson;
 use crate::volume_backups;
 
 pub fn section() -> Section {
-    let introduction = "See [Restoring a whole app](apps/app-backups.md).";
+    let introduction = "See [Restoring a whole app](data/restore.md#restore-a-whole-app).";
     let routes = vec![
         post("/v1/apps/{app}/backups", DEPLOYER, backup::start).returns::<Ndjson<RecoveryLine>>().about(
             "Back up an app's revision, its own secrets and its volumes. It continues if the client disconnects.",

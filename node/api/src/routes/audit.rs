@@ -5,7 +5,7 @@ use super::table::{ANY_ADMIN, CLUSTER};
 use crate::audit::{copies, list};
 
 pub fn section() -> Section {
-    let introduction = "Who did what. See [The audit log](teams/audit.md).";
+    let introduction = "Who did what. See [The audit log](teams/users.md#the-audit-log).";
     let routes = vec![
         get("/v1/audit", ANY_ADMIN, list::all).about(
             "List the audit log. It queries every machine that is up. Without `namespace`, a cluster administrator \

@@ -5,7 +5,7 @@ use super::table::VIEWER;
 use crate::findings;
 
 pub fn section() -> Section {
-    let introduction = "What is wrong or unsafe. See [Making an app safe](apps/check.md).";
+    let introduction = "What is wrong or unsafe. See [the checklist for production](start/production.md).";
     let routes = vec![get("/v1/findings", VIEWER, findings::list).about(
         "List the findings of an app or of the namespace. A cluster administrator gets those of all namespaces.",
     )];

@@ -9,7 +9,8 @@ use crate::notify;
 const ADMIN: Access = Access::Namespace(Role::Admin);
 
 pub fn section() -> Section {
-    let introduction = "Where the cluster reports its incidents. See [Notifications](clusters/notifications.md).";
+    let introduction =
+        "Where the cluster reports its incidents. See [Notifications](clusters/monitoring.md#notifications).";
     let routes = vec![
         get("/v1/notifications", ADMIN, notify::list).about(
             "List the namespace's targets, with their open incidents. A cluster administrator also gets the cluster's.",

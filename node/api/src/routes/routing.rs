@@ -15,8 +15,9 @@ pub fn section() -> Section {
             .about("Get the requests that this machine has served in the last minute."),
         get("/v1/routes/settings", ANY_USER, settings::read).about("Get the cluster's settings for routes."),
         patch("/v1/routes/settings", CLUSTER, settings::change).about("Change the cluster's settings for routes."),
-        get("/v1/addresses", CLUSTER, addresses::list)
-            .about("List the [floating addresses](clusters/floating-addresses.md), with their machines and problems."),
+        get("/v1/addresses", CLUSTER, addresses::list).about(
+            "List the [floating addresses](apps/https.md#floating-addresses), with their machines and problems.",
+        ),
         put("/v1/addresses/{address}", CLUSTER, addresses::add)
             .about("Add a floating address. The response does not wait until a machine holds it."),
         delete("/v1/addresses/{address}", CLUSTER, addresses::remove).about("Remove a floating address."),

@@ -97,11 +97,12 @@ fn cluster_routes() -> Section {
             .returns::<Cbor>()
             .about("Download the whole ledger. `rialto simulate` reads it."),
         post("/v1/backup", CLUSTER, cluster::backup::create).returns::<Vec<u8>>().about(
-            "Take a backup. The response is the [backup file](clusters/cluster-backups.md). Its header `rialto-backup` holds \
-             JSON with `taken_at`, `apps`, `secrets`, `logins`, `lock_keys`, `volumes` and `warnings`.",
+            "Take a backup. The response is the [backup file](data/back-up.md#back-up-the-cluster). Its header \
+             `rialto-backup` holds JSON with `taken_at`, `apps`, `secrets`, `logins`, `lock_keys`, `volumes` and \
+             `warnings`.",
         ),
         get("/v1/backup/schedule", CLUSTER, scheduled_backups::read)
-            .about("Get the state of the [scheduled backup](clusters/cluster-backups.md#scheduled-backups)."),
+            .about("Get the state of the [scheduled backup](data/back-up.md#back-up-the-cluster)."),
         put("/v1/backup/schedule", CLUSTER, scheduled_backups::set)
             .for_peers()
             .returns::<Reply<ClusterBackupStatus>>()
@@ -442,7 +443,7 @@ fn volume_routes() -> Section {
             .about("Delete a volume and its data. The volume must be unused."),
         post("/v1/volumes/{name}/release", DEPLOYER, volumes::release).returns::<Reply<VolumeRow>>().about(
             "Release a volume whose machine is down. It also lets the tasks of an \
-             [awaited](clusters/cluster-backups.md#volumes) volume start.",
+             [awaited](recovery/everything-gone.md#4-bring-back-the-remaining-volumes) volume start.",
         ),
         get("/v1/volumes/{name}/copy", DEPLOYER, volumes::copy)
             .for_peers()
@@ -453,13 +454,13 @@ fn volume_routes() -> Section {
             .returns::<Session>()
             .about(
                 "Restore a volume. The session writes the path `/`, with the rules of a \
-                 [restore](apps/volumes.md#backup-and-restore). The peer sends notes as error output, and then the \
+                 [restore](data/restore.md#rules-of-every-restore). The peer sends notes as error output, and then the \
                  machine's name as output when it is ready for the archive.",
             ),
         post("/v1/volumes/{name}/backups", DEPLOYER, crate::volume_backups::start)
             .for_peers()
             .returns::<Ndjson<rialto_protocol::api::VolumeBackupLine>>()
-            .about("Take a [backup](apps/volume-backups.md) now. It continues if the client disconnects."),
+            .about("Take a [backup](data/back-up.md) now. It continues if the client disconnects."),
         get("/v1/volumes/{name}/backups", DEPLOYER, crate::volume_backups::list)
             .about("List the backups in a volume's repository. The volume need not exist."),
         get("/v1/volumes/{name}/dumps/{id}", DEPLOYER, crate::volume_backups::download_dump)
@@ -470,14 +471,14 @@ fn volume_routes() -> Section {
             .returns::<Ndjson<TransferLine>>()
             .about(
                 "Restore a volume from a snapshot or a backup. The rules of a \
-                 [restore](apps/volumes.md#backup-and-restore) apply. It is abandoned if the client leaves.",
+                 [restore](data/restore.md#rules-of-every-restore) apply. It is abandoned if the client leaves.",
             ),
         get("/v1/volumes/{name}/snapshots", VIEWER, volume_snapshots::list)
             .about("List a volume's snapshots. The list includes those of released volumes with that name."),
         post("/v1/volumes/{name}/snapshots", DEPLOYER, volume_snapshots::take)
             .for_peers()
             .returns::<Ndjson<TransferLine>>()
-            .about("Take a [snapshot](apps/volume-backups.md#snapshots). It is abandoned if the client leaves."),
+            .about("Take a [snapshot](data/back-up.md#snapshots). It is abandoned if the client leaves."),
         get("/v1/volumes/{name}/snapshots/{id}", DEPLOYER, volume_snapshots::copy)
             .for_peers()
             .returns::<Session>()
@@ -491,7 +492,7 @@ fn volume_routes() -> Section {
             .returns::<Reply<VolumeMoveRow>>()
             .about(
                 "Start to move a volume. The response does not wait for the \
-             [move](apps/volumes.md#moving-a-volume) to end.",
+             [move](data/volumes.md#moving-a-volume) to end.",
             ),
         post("/v1/volumes/{name}/promote", DEPLOYER, crate::mirrors::promote)
             .for_peers()
@@ -515,7 +516,7 @@ fn volume_routes() -> Section {
 }
 
 fn file_routes() -> Section {
-    let introduction = "`rialto deploy` uses these routes for [local paths](apps/files.md#local-paths). \
+    let introduction = "`rialto deploy` uses these routes for [local paths](apps/files-and-secrets.md#local-paths). \
         Shipped content is an image named `rialto-files/APP/PATH:DIGEST`. `POST /v1/images` uploads it, and may \
         omit the blobs that the peer has.";
     let routes = vec![
@@ -546,15 +547,15 @@ fn secret_routes() -> Section {
 }
 
 fn lock_routes() -> Section {
-    let introduction = "Sessions and queues belong to the [namespace](apps/locks.md#namespaces) of the request. A \
-        session is a [lease](apps/locks.md#fencing-tokens-and-lease-expiry), which its owner must renew \
+    let introduction = "Sessions and queues belong to the [namespace](programs/locks.md#namespaces) of the request. A \
+        session is a [lease](programs/locks.md#fencing-tokens-and-lease-expiry), which its owner must renew \
         in time. A queue is a lock or an election. Joining a queue under `_rialto/`, and using, \
-        renewing or ending a singleton's session, is [denied](apps/locks.md#keys-that-rialto-uses).";
+        renewing or ending a singleton's session, is [denied](programs/locks.md#keys-that-rialto-uses).";
     let routes = vec![
         get("/v1/locks", ANY_USER, locks::status).about("Get the state of the lock group."),
         post("/v1/locks/force-new-group", CLUSTER, locks::force).about(
             "Start a new lock group from this peer's state. See [Recovering from quorum \
-             loss](apps/locks.md#recovering-from-quorum-loss).",
+             loss](programs/locks.md#recovering-from-quorum-loss).",
         ),
         post("/v1/locks/sessions", DEPLOYER, locks::sessions::grant).at_voter().about("Create a session."),
         delete("/v1/locks/sessions/{session}", DEPLOYER, locks::sessions::end).at_voter().about("End a session."),

@@ -15,8 +15,10 @@ pub fn section() -> Section {
             "Get the capacity, allocation and use of the last hour. Without `namespace`, it sums all of the caller's. \
              See [The last hour](start/dashboard.md#the-last-hour).",
         ),
-        get("/v1/advice", VIEWER, advice::read)
-            .about("Get the recommended reservations of services. See [Sizing reservations](apps/sizing.md)."),
+        get("/v1/advice", VIEWER, advice::read).about(
+            "Get the recommended reservations of services. See \
+             [Sizing reservations](apps/placement.md#sizing-reservations).",
+        ),
     ];
     Section { name: "Usage", introduction, routes }
 }
