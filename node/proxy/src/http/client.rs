@@ -38,6 +38,8 @@ pub(super) struct Client {
     pub tunnel: Cell<Option<Box<Tunnel>>>,
     /// The open requests of HTTP/2 whose body has proved to be large.
     pub large_uploads: Rc<Cell<u32>>,
+    /// Whether it may have private connections to tasks. Other clients skip the search for them.
+    pub owns_connections: Cell<bool>,
     /// Whether the client has read from a full socket since the last check.
     has_read: Cell<bool>,
     stream: RefCell<Box<dyn Stream>>,
@@ -71,6 +73,7 @@ pub(super) async fn serve(worker: Rc<Worker>, stream: Box<dyn Stream>, accepted:
         address_text: headers::value(address.to_string()),
         tunnel: Cell::default(),
         large_uploads: Rc::default(),
+        owns_connections: Cell::default(),
         has_read: Cell::default(),
         stream: RefCell::new(stream),
         unused: RefCell::default(),

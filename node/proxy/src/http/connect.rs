@@ -29,6 +29,8 @@ pub(super) struct Search<'a> {
     pub route: Arc<Route>,
     pub is_h2: bool,
     pub reuse: Reuse,
+    /// Whether the request signs in its connection, which it therefore cannot share with the streams of others.
+    pub signs_in: bool,
     /// The task that the client's cookie names.
     pub ticket: Option<u64>,
     /// The tasks that have failed the request.
@@ -49,7 +51,7 @@ impl Search<'_> {
             self.refresh()?;
         }
         let chosen = self.choose(&[], Rank::Unresponsive);
-        match chosen.as_ref().and_then(|backend| self.worker.pools.take(backend, self.is_h2, self.reuse)) {
+        match chosen.as_ref().and_then(|backend| self.take_pooled(backend)) {
             Some(connection) => Ok(connection),
             None => Box::pin(self.open(chosen)).await,
         }
@@ -59,6 +61,13 @@ impl Search<'_> {
     pub fn has_alternative(&mut self, dead: &Backend) -> bool {
         let is_other = |backend: &Arc<Backend>| backend.task.id != dead.task.id && backend.task.fault().is_none();
         self.refresh().is_ok() && (dead.task.is_removed.load(Relaxed) || self.route.backends.all.iter().any(is_other))
+    }
+
+    fn take_pooled(&self, backend: &Arc<Backend>) -> Option<Connection> {
+        if self.signs_in && self.is_h2 {
+            return None;
+        }
+        self.worker.pools.take(backend, self.is_h2, self.reuse)
     }
 
     fn refresh(&mut self) -> Result<(), Refusal> {
@@ -135,9 +144,7 @@ impl Search<'_> {
             let is_scout = hold.scout.is_some() && self.awaits_task();
             let excluded: Vec<_> = racing.iter().map(|backend| backend.task.id).collect();
             chosen = self.choose(&excluded, if is_scout { Rank::Refusing } else { Rank::Unresponsive });
-            if let Some(connection) =
-                chosen.as_ref().and_then(|next| self.worker.pools.take(next, self.is_h2, self.reuse))
-            {
+            if let Some(connection) = chosen.as_ref().and_then(|next| self.take_pooled(next)) {
                 return Ok(connection);
             }
         }
@@ -146,7 +153,9 @@ impl Search<'_> {
     fn opened(&self, connection: Connection) -> Connection {
         connection.backend.task.answered();
         self.route.stats.expects_listener.store(true, Relaxed);
-        self.worker.pools.share(&connection);
+        if !self.signs_in {
+            self.worker.pools.share(&connection);
+        }
         connection
     }
 

@@ -20,6 +20,7 @@ use super::download::{Download, Endless, Progress};
 use super::headers;
 use super::hints::Hints;
 use super::pool::{Connection, Failure, Reuse};
+use super::private::{Owner, signs_in_connection};
 use super::response::{Content, Record, Refusal};
 use super::routes::Route;
 use super::stats::Open;
@@ -70,10 +71,22 @@ pub(super) async fn forward(
     let is_idempotent = outbound.method.is_idempotent();
     let reuse = if is_idempotent && upload.is_small() { Reuse::Any } else { Reuse::Recent };
     let Outbound { is_h2, ticket, .. } = outbound;
-    let mut search = Search { worker: &worker, route: outbound.route.clone(), is_h2, reuse, ticket, tried: Vec::new() };
+    let signs_in = signs_in_connection(&outbound.headers, header::AUTHORIZATION);
+    let route = outbound.route.clone();
+    let mut search = Search { worker: &worker, route, is_h2, reuse, signs_in, ticket, tried: Vec::new() };
+
+    // A client's own connection comes first, however long it has rested: on any other, the task would not know the user.
+    let mut own = worker.pools.private.take(&record.client, &outbound);
     let mut crashes = 0;
     loop {
-        let mut connection = search.connect().await.inspect_err(|_| record.cause = Some(search.cause()))?;
+        let mut connection = match own.take() {
+            Some(connection) => connection,
+            None => search.connect().await.inspect_err(|_| record.cause = Some(search.cause()))?,
+        };
+        if signs_in {
+            connection.owner = Some(Owner::new(&record.client, outbound.origin));
+        }
+
         let backend = connection.backend.clone();
         record.set_task(backend.task.address);
         let setback = match attempt(&mut search, &mut connection, &outbound, upload).await {
@@ -208,6 +221,15 @@ fn deliver(
     open: Open,
 ) -> Result<Response<Content>, Refusal> {
     let (mut head, body) = response.into_parts();
+
+    // A challenge may begin a sign-in. It names no user yet, so an HTTP/2 connection, which others are using, stays shared.
+    if head.status == StatusCode::UNAUTHORIZED
+        && !connection.is_h2()
+        && signs_in_connection(&head.headers, header::WWW_AUTHENTICATE)
+    {
+        connection.owner = Some(Owner::new(&record.client, outbound.origin));
+    }
+
     let backend = &connection.backend;
     backend.task.answered();
     let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING);

@@ -23,6 +23,7 @@ mod passthrough;
 mod path;
 mod pipe;
 mod pool;
+mod private;
 mod request;
 mod response;
 mod routes;

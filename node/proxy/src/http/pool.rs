@@ -22,13 +22,14 @@ use tokio::time::Instant;
 use super::backend::{Backend, Task};
 use super::link::Link;
 use super::pipe::Pipe;
+use super::private::{Owner, PrivatePool};
 use super::upload::Reader;
 use super::{LocalExecutor, MAX_HEAD, STREAM_WINDOW};
 
 /// A worker's idle HTTP/1 connections: to one task, and to all.
 const MAX_IDLE: usize = 512;
 const MAX_ALL_IDLE: usize = 2_048;
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Servers keep an idle connection for longer than this, unless they are seen to close one within `EARLY`.
 const RECENT: Duration = Duration::from_millis(500);
 const EARLY: Duration = Duration::from_millis(1_600);
@@ -46,6 +47,8 @@ pub(super) struct Connection {
     pub backend: Arc<Backend>,
     /// The time that the connection has spent in the pool. It is absent for a new one.
     pub rested: Option<Duration>,
+    /// Present once the connection has carried a sign-in. No other client may use it.
+    pub owner: Option<Owner>,
 }
 
 enum Channel {
@@ -131,7 +134,19 @@ impl Connection {
             let (sender, driver) = handshake.await.map_err(io::Error::other)?;
             Channel::Http1(Box::new(Http1 { sender, driver: Some(driver), pipe, unused: Bytes::new() }))
         };
-        Ok(Self { channel, link, backend, rested: None })
+        Ok(Self { channel, link, backend, rested: None, owner: None })
+    }
+
+    pub fn is_h2(&self) -> bool {
+        matches!(self.channel, Channel::Http2(_))
+    }
+
+    /// Whether the connection can take another request.
+    pub fn is_ready(&mut self) -> bool {
+        match &mut self.channel {
+            Channel::Http1(http1) => http1.is_ready(),
+            Channel::Http2(http2) => http2.is_usable(),
+        }
     }
 
     /// Sends a request and waits for the response's head.
@@ -218,6 +233,7 @@ pub(super) struct Pools {
     by_task: RefCell<HashMap<u64, Pool>>,
     /// The number of idle HTTP/1 connections.
     idle: Cell<usize>,
+    pub private: PrivatePool,
 }
 
 struct Pool {
@@ -248,7 +264,7 @@ impl Pools {
             }
             (Channel::Http1(http1), link, rested)
         };
-        Some(Connection { channel, link, backend: backend.clone(), rested: Some(rested) })
+        Some(Connection { channel, link, backend: backend.clone(), rested: Some(rested), owner: None })
     }
 
     fn with_pool(&self, task: &Arc<Task>, action: impl FnOnce(&mut Pool)) {
@@ -266,7 +282,12 @@ impl Pools {
     }
 
     /// Takes back a connection whose response has ended.
-    pub fn release(&self, Connection { channel, link, backend, .. }: Connection) {
+    pub fn release(&self, connection: Connection) {
+        if connection.owner.is_some() {
+            return self.private.release(connection);
+        }
+
+        let Connection { channel, link, backend, .. } = connection;
         if let Channel::Http1(mut http1) = channel
             && self.idle.get() < MAX_ALL_IDLE
             && http1.is_ready()
@@ -289,6 +310,8 @@ impl Pools {
 
     /// Closes the idle connections that are old, that their task has closed, or whose task has left the table.
     pub fn sweep(&self) {
+        self.private.sweep();
+
         let now = Instant::now();
         let mut pools = self.by_task.borrow_mut();
         pools.retain(|_, pool| !pool.task.is_removed.load(Relaxed));

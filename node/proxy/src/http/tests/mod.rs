@@ -4,6 +4,7 @@ mod caddy;
 mod failures;
 mod limits;
 mod options;
+mod private;
 mod routing;
 mod streams;
 mod tolerance;
