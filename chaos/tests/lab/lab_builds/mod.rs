@@ -1,7 +1,9 @@
-//! The cluster builds images with the real buildah. `forge` pushes to Gitea, and `large` builds a large context.
+//! The cluster builds images with the real buildah. `forge` pushes to Gitea, `large` builds a large context, and
+//! `newer` builds with a recent buildah.
 
 mod forge;
 mod large;
+mod newer;
 
 use std::fs;
 use std::path::PathBuf;

@@ -44,7 +44,13 @@ case $step in
     echo '{"default": [{"type": "insecureAcceptAnything"}]}' >$private/policy.json
     printf '%s\n' '[storage]' 'driver = "overlay"' "graphroot = \"$kept/store\"" "runroot = \"$work/run\"" \
       '[storage.options.overlay]' 'skip_mount_home = "true"' >"$CONTAINERS_STORAGE_CONF"
-    printf '%s\n' '[network]' 'network_backend = "cni"' "network_config_dir = \"$private\"" >"$CONTAINERS_CONF"
+    # Steps use the task's network, so buildah never runs a network backend. It still refuses to start without one.
+    # Every version since 1.24 knows netavark, and only looks for its program. Newer ones do not know cni.
+    mkdir $work/helpers
+    printf '%s\n' '#!/bin/sh' 'echo "a step cannot have a network of its own" >&2' 'exit 1' >$work/helpers/netavark
+    chmod +x $work/helpers/netavark
+    printf '%s\n' '[network]' 'network_backend = "netavark"' "network_config_dir = \"$work/networks\"" \
+      '[engine]' "helper_binaries_dir = [\"$work/helpers\"]" >"$CONTAINERS_CONF"
     cd $kept/bases
     echo ready ./*
     level=$(free_kib)
