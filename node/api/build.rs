@@ -1,4 +1,4 @@
-//! Lists the files in `node/ui`, so that the daemon embeds the dashboard without a build step of its own.
+//! Embeds the files of `node/ui` in the daemon, so that the dashboard needs no build step of its own.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
@@ -6,18 +6,29 @@ use std::{env, fs, io};
 const KINDS: [&str; 5] = ["html", "js", "mjs", "css", "svg"];
 
 fn main() -> io::Result<()> {
-    println!("cargo::rerun-if-changed=../ui");
+    let out = env::var_os("OUT_DIR").map(PathBuf::from).ok_or_else(|| io::Error::other("OUT_DIR is not set"))?;
+    let source = Path::new("../ui").canonicalize()?;
+
+    // A development build reads edited files from the checkout, so an edit need not compile this crate again.
+    if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
+        println!("cargo::rerun-if-changed=build.rs");
+        println!("cargo::rustc-env=RIALTO_UI_CHECKOUT={}", source.display());
+    } else {
+        println!("cargo::rerun-if-changed=../ui");
+    }
+
     let mut files = Vec::new();
-    collect(Path::new("../ui"), &mut files)?;
+    collect(&source, &mut files)?;
     files.sort();
-    let row = |file: &PathBuf| {
-        let path = format!("/{}", file.display());
-        let name = &path["/../ui/".len()..];
-        format!("({name:?}, include_bytes!(concat!(env!(\"CARGO_MANIFEST_DIR\"), {path:?}))),\n")
-    };
-    let rows: String = files.iter().map(row).collect();
-    let out = env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("OUT_DIR is not set"))?;
-    fs::write(Path::new(&out).join("ui_files.rs"), format!("&[\n{rows}]\n"))
+
+    // Cargo watches every file that the crate includes, so the crate includes copies.
+    let mut rows = String::new();
+    for (index, file) in files.iter().enumerate() {
+        let name = file.strip_prefix(&source).map_err(io::Error::other)?;
+        fs::write(out.join(format!("ui-{index}")), fs::read(file)?)?;
+        rows += &format!("({name:?}, include_bytes!(\"ui-{index}\")),\n");
+    }
+    fs::write(out.join("ui_files.rs"), format!("&[\n{rows}]\n"))
 }
 
 fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {

@@ -1,6 +1,8 @@
 //! Serves the dashboard's files. They hold no data of the cluster, so they need no credentials.
 
+use std::borrow::Cow;
 use std::io::Write;
+use std::path::{Component, Path};
 use std::sync::{LazyLock, OnceLock};
 
 use axum::Router;
@@ -16,6 +18,8 @@ use crate::http::ndjson::accepts_gzip;
 
 /// The files of `node/ui` by their relative paths, from `build.rs`.
 static FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/ui_files.rs"));
+/// The directory `node/ui` that a development build was made from. An edit there shows after a reload of the page.
+const CHECKOUT: Option<&str> = option_env!("RIALTO_UI_CHECKOUT");
 /// The files in gzip, in the same order. Each is compressed at its first request.
 static COMPRESSED: LazyLock<Vec<OnceLock<Option<Vec<u8>>>>> =
     LazyLock::new(|| FILES.iter().map(|_| OnceLock::new()).collect());
@@ -41,20 +45,22 @@ async fn redirect() -> Redirect {
 /// Responds with a file. Every path outside `/ui/assets/` is a view, which the browser renders in the same page.
 async fn file(uri: Uri, request: HeaderMap) -> Result<Response, Problem> {
     let name = uri.path().strip_prefix("/ui/assets/").unwrap_or("index.html");
-    let found = FILES.iter().position(|(known, _)| *known == name);
-    let index = found.ok_or_else(|| Problem::not_found(uri.path()).at("path"))?;
-    let (_, content) = FILES[index];
-    let tag = format!("W/\"{}\"", &blake3::hash(content).to_hex()[..16]);
+    let found = find(name, CHECKOUT.map(Path::new));
+    let Asset { content, index } = found.ok_or_else(|| Problem::not_found(uri.path()).at("path"))?;
+
+    let tag = format!("W/\"{}\"", &blake3::hash(&content).to_hex()[..16]);
     let known = request.get(header::IF_NONE_MATCH).and_then(|value| value.to_str().ok());
     let mut response = if known.is_some_and(|known| known.contains(&tag)) {
         StatusCode::NOT_MODIFIED.into_response()
     } else if accepts_gzip(&request)
-        && let Some(compressed) = COMPRESSED[index].get_or_init(|| compress(content).ok())
+        && let Some(index) = index
+        && let Some(compressed) = COMPRESSED[index].get_or_init(|| compress(&content).ok())
     {
         ([(header::CONTENT_ENCODING, "gzip")], compressed.as_slice()).into_response()
     } else {
         content.into_response()
     };
+
     let headers = response.headers_mut();
     for (field, value) in [
         (header::CONTENT_TYPE, media_type(name)),
@@ -73,6 +79,29 @@ async fn file(uri: Uri, request: HeaderMap) -> Result<Response, Problem> {
     Ok(response)
 }
 
+struct Asset {
+    content: Cow<'static, [u8]>,
+    /// Its place in [`FILES`]. An edited file has none.
+    index: Option<usize>,
+}
+
+/// Finds an embedded file, or its edited version if the checkout is on this machine.
+fn find(name: &str, checkout: Option<&Path>) -> Option<Asset> {
+    let index = FILES.iter().position(|(known, _)| *known == name);
+    let embedded = index.map(|index| Asset { content: FILES[index].1.into(), index: Some(index) });
+    let Some(checkout) = checkout.filter(|checkout| checkout.is_dir()) else { return embedded };
+
+    // The request chooses the name, so it must not lead out of the directory.
+    if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_))) {
+        return None;
+    }
+    let content = std::fs::read(checkout.join(name)).ok()?;
+    match embedded {
+        Some(asset) if asset.content == content => Some(asset),
+        _ => Some(Asset { content: content.into(), index: None }),
+    }
+}
+
 fn compress(content: &[u8]) -> std::io::Result<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     encoder.write_all(content)?;
@@ -85,5 +114,28 @@ fn media_type(name: &str) -> &'static str {
         Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",
         _ => "text/html; charset=utf-8",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkout_overrides_the_embedded_files_and_exposes_nothing_else() {
+        let parent = tempfile::tempdir().unwrap();
+        let checkout = parent.path().join("ui");
+        let read = |name: &str| find(name, Some(&checkout)).map(|asset| asset.content.into_owned());
+        assert_eq!(read("main.js").unwrap(), &*find("main.js", None).unwrap().content);
+
+        std::fs::create_dir(&checkout).unwrap();
+        for path in ["ui/main.js", "ui/new.js", "secret.js"] {
+            std::fs::write(parent.path().join(path), path).unwrap();
+        }
+        assert_eq!(read("main.js").unwrap(), b"ui/main.js");
+        assert_eq!(read("new.js").unwrap(), b"ui/new.js");
+        for name in ["index.html", "../secret.js", &parent.path().join("secret.js").to_string_lossy()] {
+            assert_eq!(read(name), None, "{name}");
+        }
     }
 }
