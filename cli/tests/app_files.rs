@@ -41,9 +41,7 @@ fn corpus() -> Option<PathBuf> {
 #[test]
 fn third_party_files_pass_or_report_the_position_of_each_error() {
     let Some(dir) = corpus() else {
-        return rialto_test_support::skip_without_external_data(
-            "the Compose corpus is missing; set RIALTO_COMPOSE_CORPUS",
-        );
+        return rialto_test_support::skip("the Compose corpus is missing; set RIALTO_COMPOSE_CORPUS");
     };
     let files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let is_app = |path: &PathBuf| path.to_string_lossy().contains("_compose.y");

@@ -151,7 +151,7 @@ fn real_projects_with_their_patches_survive_each_machine_or_have_a_finding() {
     let mut places = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("shared/compose-real"));
     let named = std::env::var_os("RIALTO_COMPOSE_PROJECTS").map(PathBuf::from);
     let Some(all) = named.or_else(|| places.find(|dir| dir.is_dir())) else {
-        return rialto_test_support::skip_without_external_data("shared/compose-real is missing");
+        return rialto_test_support::skip("shared/compose-real is missing");
     };
     let all: BTreeSet<PathBuf> = fs::read_dir(all).unwrap().map(|entry| entry.unwrap().path()).collect();
     for (number, dir) in all.iter().filter(|dir| dir.is_dir()).enumerate() {

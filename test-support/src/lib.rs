@@ -4,6 +4,7 @@
 //!
 //! The Rust test harness has no "skipped" result, so a test that returns early counts as passed. Such a test calls [`skip`]
 //! first. The skip is printed and appended to the file named by `RIALTO_SKIP_LOG`, from which `scripts/test` counts it.
+//! CI fails unless `.ci/expected-skips` lists the skip.
 
 mod polling;
 
@@ -16,18 +17,7 @@ use std::os::unix::fs::MetadataExt;
 pub use polling::{poll, poll_async};
 
 /// Reports that the current test, or a part of it, is skipped. The caller returns afterwards.
-///
-/// # Panics
-///
-/// Panics if the variable `CI` is set, because a CI machine must be able to run every test.
-#[track_caller]
 pub fn skip(reason: impl Display) {
-    assert!(!is_set("CI"), "a test may not be skipped in CI: {reason}");
-    skip_without_external_data(reason);
-}
-
-/// Reports that the current test is skipped because data from outside the repository is missing. CI allows this.
-pub fn skip_without_external_data(reason: impl Display) {
     let thread = std::thread::current();
     let reason = reason.to_string().replace(['\n', '\t'], " ");
     let line = format!("{}\t{reason}\n", thread.name().unwrap_or("unnamed test"));
@@ -40,7 +30,6 @@ pub fn skip_without_external_data(reason: impl Display) {
 }
 
 /// Returns whether the test runs as root. Reports a [`skip`] if it does not.
-#[track_caller]
 pub fn require_root() -> bool {
     // The effective user owns a process's directory in `/proc`.
     let is_root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
@@ -51,7 +40,6 @@ pub fn require_root() -> bool {
 }
 
 /// Returns whether `program` is on `PATH`. Reports a [`skip`] if it is not.
-#[track_caller]
 pub fn require_program(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).any(|directory| directory.join(program).exists());
@@ -62,7 +50,6 @@ pub fn require_program(program: &str) -> bool {
 }
 
 /// Builds the command that runs a script of `node/ui-tests`. Reports a [`skip`] if its tools are not installed.
-#[track_caller]
 pub fn browser_script(name: &str) -> Option<std::process::Command> {
     let me = std::env::current_exe().ok()?;
     let Some(target) = me.ancestors().find(|directory| directory.join("ui/ready").exists()) else {
@@ -104,28 +91,20 @@ fn is_set(variable: &str) -> bool {
 mod tests {
     use std::process::Command;
 
-    /// Runs this test again in a child process that skips. Returns whether the child passed, and its skip log.
-    fn run_child(kind: &str, ci: &str) -> (bool, String) {
+    #[test]
+    fn skips_are_logged() {
+        // The test runs itself again in a child process, which has a log of its own.
+        if std::env::var_os("IS_SKIPPING_CHILD").is_some() {
+            return super::skip("no\ntool");
+        }
         let log = std::env::temp_dir().join(format!("rialto-skips-{}", std::process::id()));
         let mut child = Command::new(std::env::current_exe().unwrap());
-        child.arg("skips_are_logged").env("SKIP_KIND", kind).env("CI", ci).env("RIALTO_SKIP_LOG", &log);
-        let passed = child.output().unwrap().status.success();
-        let logged = std::fs::read_to_string(&log).unwrap_or_default();
-        std::fs::remove_file(&log).ok();
-        (passed, logged)
-    }
+        child.arg("skips_are_logged").env("IS_SKIPPING_CHILD", "1").env("RIALTO_SKIP_LOG", &log);
+        assert!(child.output().unwrap().status.success());
 
-    #[test]
-    fn skips_are_logged_and_fail_in_ci() {
-        match std::env::var("SKIP_KIND").as_deref() {
-            Ok("tool") => return super::skip("no\ntool"),
-            Ok("data") => return super::skip_without_external_data("no data"),
-            _ => {}
-        }
-        let line = |reason| format!("tests::skips_are_logged_and_fail_in_ci\t{reason}\n");
-        assert_eq!(run_child("tool", ""), (true, line("no tool")));
-        assert_eq!(run_child("tool", "true"), (false, String::new()));
-        assert_eq!(run_child("data", "true"), (true, line("no data")));
+        let logged = std::fs::read_to_string(&log).unwrap();
+        std::fs::remove_file(&log).unwrap();
+        assert_eq!(logged, "tests::skips_are_logged\tno tool\n");
     }
 
     #[test]

@@ -39,9 +39,7 @@ pub fn build(names: &[&str]) -> Option<Vec<PathBuf>> {
         let built = Command::new(script).arg(&folder).args(&missing).output().unwrap();
         let printed = String::from_utf8_lossy(&built.stderr);
         if built.status.code() == Some(3) {
-            rialto_test_support::skip_without_external_data(format!(
-                "cannot download the packages for {missing:?}: {printed}"
-            ));
+            rialto_test_support::skip(format!("cannot download the packages for {missing:?}: {printed}"));
             return None;
         }
         assert!(built.status.success(), "{printed}");

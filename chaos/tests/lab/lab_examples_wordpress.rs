@@ -73,7 +73,7 @@ fn follow_readme(lab: &Lab, target: &str, webhook: &str) {
 #[test]
 #[ignore = "builds two images, and takes ten minutes"]
 fn a_picture_survives_each_machine_and_the_loss_of_all_disks() {
-    let Ok(()) = can_mirror().map_err(rialto_test_support::skip_without_external_data) else { return };
+    let Ok(()) = can_mirror().map_err(rialto_test_support::skip) else { return };
     if !require_lab() || rialto_test_support::browser_script("wordpress.js").is_none() {
         return;
     }

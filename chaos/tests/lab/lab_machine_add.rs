@@ -25,7 +25,7 @@ const UNJOINABLE: &str = r#"echo 'rialtod join'; test "$1" = --help"#;
 #[test]
 fn a_machine_that_cannot_join_runs_a_peer_only_if_it_did_before_and_a_member_gets_a_key() {
     if ["/usr/bin/rialtod", "/usr/local/bin/rialtod"].iter().any(|program| Path::new(program).exists()) {
-        return rialto_test_support::skip_without_external_data("the new machine would see this host's rialtod");
+        return rialto_test_support::skip("the new machine would see this host's rialtod");
     }
     let Some(lab) = cluster_of(1, 2) else { return };
     let (folder, new) = (lab.folder().join("new"), lab.machine(1));

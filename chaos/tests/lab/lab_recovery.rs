@@ -227,7 +227,7 @@ fn a_trial_restore_of_an_earlier_backup_has_the_data_of_that_time_and_keeps_its_
 #[test]
 #[ignore = "takes several backups"]
 fn a_mirror_comes_back_degraded_on_one_machine() {
-    let Ok(()) = can_mirror().map_err(rialto_test_support::skip_without_external_data) else { return };
+    let Ok(()) = can_mirror().map_err(rialto_test_support::skip) else { return };
     let Some((mut lab, target)) = cluster_with_target(2) else { return };
     let text = format!(
         "services: {{db: {{image: host, command: sleep 3600, stop_grace_period: 1s, volumes: ['data:/srv']}}}}

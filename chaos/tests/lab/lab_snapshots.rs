@@ -124,7 +124,7 @@ fn restore_elsewhere(machine: &Machine, id: &str) {
 fn the_snapshot_of_a_busy_postgresql_is_consistent() {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let Some(programs) = versions.map(|version| version.path().join("bin")).max() else {
-        return rialto_test_support::skip_without_external_data("PostgreSQL is missing; scripts/setup installs it");
+        return rialto_test_support::skip("PostgreSQL is missing; scripts/setup installs it");
     };
     let Some(lab) = cluster_of(2, 2) else { return };
     let (home, other) = (lab.machine(0), lab.machine(1));

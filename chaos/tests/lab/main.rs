@@ -159,7 +159,7 @@ pub fn tool(name: &str) -> Option<PathBuf> {
     let directories = std::iter::once(installed).chain(std::env::split_paths(&path));
     let found = directories.map(|directory| directory.join(name)).find(|program| program.exists());
     if found.is_none() {
-        rialto_test_support::skip_without_external_data(format!("{name} is missing; scripts/setup installs it"));
+        rialto_test_support::skip(format!("{name} is missing; scripts/setup installs it"));
     }
     found
 }
@@ -189,7 +189,7 @@ pub fn cluster_of(peers: usize, count: usize) -> Option<Lab> {
 
 /// Like [`cluster_of`], on a host that supports block volumes. Reports a skip on any other.
 pub fn mirroring_cluster_of(peers: usize, count: usize) -> Option<Lab> {
-    can_mirror().map_err(rialto_test_support::skip_without_external_data).ok()?;
+    can_mirror().map_err(rialto_test_support::skip).ok()?;
     cluster_of(peers, count)
 }
 

@@ -190,7 +190,7 @@ services:
     fn memory_meets_its_targets_on_the_trace_of_google() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/traces/google-usage/usage.csv");
         let Ok(text) = std::fs::read_to_string(&path) else {
-            return rialto_test_support::skip_without_external_data(format!("{} is missing", path.display()));
+            return rialto_test_support::skip(format!("{} is missing", path.display()));
         };
         let memory = trace::score(&text).unwrap().memory.unwrap();
         assert!(memory.slack <= 0.24 && memory.overrun <= 0.03, "{memory:?}");

@@ -26,7 +26,7 @@ fn shared(name: &str) -> Option<PathBuf> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let found = here.ancestors().map(|dir| dir.join("shared").join(name)).find(|dir| dir.is_dir());
     if found.is_none() {
-        rialto_test_support::skip_without_external_data(format!("shared/{name} is missing"));
+        rialto_test_support::skip(format!("shared/{name} is missing"));
     }
     found
 }
@@ -35,7 +35,7 @@ fn docker_compose() -> Option<PathBuf> {
     let installed = Path::new(RIALTO).ancestors().nth(2)?.join("tools/bin/docker-compose");
     let program = std::env::var_os("RIALTO_DOCKER_COMPOSE").map_or(installed, PathBuf::from);
     if !program.exists() {
-        rialto_test_support::skip_without_external_data("docker-compose is missing; scripts/setup needs micromamba");
+        rialto_test_support::skip("docker-compose is missing; scripts/setup needs micromamba");
         return None;
     }
     Some(program)

@@ -33,5 +33,5 @@ fn corpus() -> Option<PathBuf> {
 
 /// Reports that the corpus is missing.
 fn skipped() {
-    rialto_test_support::skip_without_external_data("the Compose corpus is missing; set RIALTO_COMPOSE_CORPUS");
+    rialto_test_support::skip("the Compose corpus is missing; set RIALTO_COMPOSE_CORPUS");
 }

@@ -126,7 +126,7 @@ fn trial(seed: u64) -> (bool, bool) {
 #[test]
 #[ignore = "takes half an hour"]
 fn the_answer_matches_the_death_of_a_machine_in_thirty_random_labs() {
-    let Ok(()) = can_mirror().map_err(rialto_test_support::skip_without_external_data) else { return };
+    let Ok(()) = can_mirror().map_err(rialto_test_support::skip) else { return };
     if !require_lab() {
         return;
     }

@@ -62,7 +62,7 @@ impl Databases {
     pub fn deploy(lab: &Lab) -> Option<Self> {
         let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
         let Some(programs) = versions.map(|version| version.path().join("bin")).max() else {
-            rialto_test_support::skip_without_external_data("PostgreSQL is missing; scripts/setup installs it");
+            rialto_test_support::skip("PostgreSQL is missing; scripts/setup installs it");
             return None;
         };
         let server = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab/clients/sqlite_server.py");

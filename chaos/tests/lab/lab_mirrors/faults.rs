@@ -146,7 +146,7 @@ fn a_forced_promotion_is_undone_by_the_command_that_it_prints() {
 #[test]
 #[ignore = "needs 2 GiB of memory for its disks"]
 fn a_primary_with_a_full_disk_fails_over() {
-    if can_mirror().map_err(rialto_test_support::skip_without_external_data).is_err() || !require_lab() {
+    if can_mirror().map_err(rialto_test_support::skip).is_err() || !require_lab() {
         return;
     }
     let mut lab = Lab::new(3).unwrap();

@@ -36,7 +36,7 @@ fn shell(machine: &Machine, script: &str) {
 
 /// Starts a cluster of three machines on such disks, and `outsiders` further machines without a peer.
 pub fn cluster(outsiders: usize) -> Option<Lab> {
-    can_mirror().map_err(rialto_test_support::skip_without_external_data).ok()?;
+    can_mirror().map_err(rialto_test_support::skip).ok()?;
     if !require_lab() {
         return None;
     }

@@ -64,7 +64,7 @@ fn random_sequences_lose_nothing_and_misreport_nothing() {
     if Command::new("restic").arg("version").output().is_err() {
         return rialto_test_support::skip("restic is missing; scripts/setup installs it");
     }
-    if can_mirror().map_err(rialto_test_support::skip_without_external_data).is_err() || !require_lab() {
+    if can_mirror().map_err(rialto_test_support::skip).is_err() || !require_lab() {
         return;
     }
     let first = setting("RIALTO_MODEL_SEED").unwrap_or(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs());

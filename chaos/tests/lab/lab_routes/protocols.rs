@@ -170,7 +170,7 @@ fn a_namespace_sees_only_its_routes(lab: &Lab) {
 fn has_websockets(node: &Path) -> bool {
     let probe = Command::new(node).args(["--experimental-websocket", "-e", ""]).output().unwrap();
     if !probe.status.success() {
-        rialto_test_support::skip_without_external_data("the WebSocket client needs Node.js 20.10");
+        rialto_test_support::skip("the WebSocket client needs Node.js 20.10");
     }
     probe.status.success()
 }

@@ -35,8 +35,7 @@ fn in_sites(sites: &[Site]) -> Option<Lab> {
 
 fn has_tun() -> bool {
     let device = std::fs::File::options().read(true).write(true).open("/dev/net/tun");
-    let skip =
-        |error| rialto_test_support::skip_without_external_data(format!("the tunnel needs /dev/net/tun: {error}"));
+    let skip = |error| rialto_test_support::skip(format!("the tunnel needs /dev/net/tun: {error}"));
     device.map_err(skip).is_ok()
 }
 

@@ -84,7 +84,7 @@ fn a_public_a_cone_and_a_symmetric_site_form_one_private_cluster() {
     let (source, target) = if volume["machine"] == "m2" { (cone, symmetric) } else { (symmetric, cone) };
     source.done(&["volume", "move", "data/data", "--to", target.name()]).unwrap();
     wait_for_data(source);
-    if can_mirror().map_err(rialto_test_support::skip_without_external_data).is_ok() {
+    if can_mirror().map_err(rialto_test_support::skip).is_ok() {
         deploy_data("{copies: 2, size: 64m}");
         first.healthy_mirror("data/data", LONG).unwrap();
         wait_for_data(source);

@@ -30,7 +30,7 @@ fn exec(lab: &Lab, at: usize, script: &str) -> Result<String, String> {
 impl Mirror {
     /// Returns `None` on a host that cannot mirror.
     pub fn deploy(lab: &Lab) -> Option<Self> {
-        can_mirror().map_err(rialto_test_support::skip_without_external_data).ok()?;
+        can_mirror().map_err(rialto_test_support::skip).ok()?;
         let file = app_file(lab, "journal", APP);
         lab.machine(0).done(&["deploy", "--detach", "-f", &file.to_string_lossy()]).unwrap();
         Some(Self { files: BTreeSet::new() })

@@ -127,7 +127,7 @@ fn an_app_returns_to_one_moment_and_a_failed_restore_changes_nothing() {
 #[test]
 #[ignore = "takes minutes"]
 fn a_mirror_and_a_plain_volume_return_to_one_moment() {
-    if can_mirror().map_err(rialto_test_support::skip_without_external_data).is_err() {
+    if can_mirror().map_err(rialto_test_support::skip).is_err() {
         return;
     }
     let Some(cluster) = Cluster::start(3) else { return };

@@ -89,7 +89,7 @@ pub fn postgresql() -> Option<String> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let programs = versions.map(|version| version.path().join("bin")).max();
     if programs.is_none() {
-        rialto_test_support::skip_without_external_data("PostgreSQL is missing; scripts/setup installs it");
+        rialto_test_support::skip("PostgreSQL is missing; scripts/setup installs it");
     }
     programs.map(|programs| programs.display().to_string())
 }
@@ -167,7 +167,7 @@ fn a_database_on_a_plain_volume_is_restored_from_each_target() {
 #[test]
 #[ignore = "takes minutes"]
 fn a_database_on_a_mirror_is_restored_from_each_target_with_a_current_restic() {
-    if can_mirror().map_err(rialto_test_support::skip_without_external_data).is_ok() {
+    if can_mirror().map_err(rialto_test_support::skip).is_ok() {
         back_up_under_load("copies: 2, size: 2g", tool("restic").as_deref());
     }
 }

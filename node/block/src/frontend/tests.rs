@@ -82,9 +82,7 @@ fn options(size: u64, format: bool) -> Options {
 
 /// A directory and a mount point in it, unless this machine cannot mount devices.
 fn place() -> Option<(tempfile::TempDir, PathBuf)> {
-    probe()
-        .map_err(|reason| rialto_test_support::skip_without_external_data(format!("no block volumes: {reason}")))
-        .ok()?;
+    probe().map_err(|reason| rialto_test_support::skip(format!("no block volumes: {reason}"))).ok()?;
     let dir = tempfile::tempdir().unwrap();
     let at = dir.path().join("volume");
     Some((dir, at))

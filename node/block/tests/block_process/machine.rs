@@ -165,7 +165,7 @@ impl Cluster {
             return None;
         }
         if let Err(reason) = rialto_node_block::frontend::probe() {
-            rialto_test_support::skip_without_external_data(reason);
+            rialto_test_support::skip(reason);
             return None;
         }
         let group = Arc::new(LockGroup::default());
