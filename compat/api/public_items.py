@@ -13,6 +13,10 @@ def key_of(crate: Json, identifier: int) -> Key:
     return summary["kind"], "::".join(summary["path"])
 
 
+def is_hidden(item: Json) -> bool:
+    return {"other": "#[doc(hidden)]"} in item["attrs"]
+
+
 class PublicItems:
     """The public items of some crates, hidden ones included."""
 
@@ -31,8 +35,18 @@ class PublicItems:
         self.paths = {key: [path for *_, path in sorted(found)] for key, found in self._found.items()}
         """The paths of each item. Documented and short paths come first."""
 
+    def documented_paths(self, key: Key) -> list[str]:
+        """Returns the paths that the documentation shows. A re-export of a hidden item is hidden too."""
+        if key in self.definitions and is_hidden(self.definitions[key][1]):
+            return []
+
+        return [path for hidden, _, path in sorted(self._found[key]) if not hidden]
+
     def _visit(self, crate: Json, identifier: int, path: str, hidden: bool, parents: tuple[int, ...]) -> None:
-        key, item = key_of(crate, identifier), crate["index"].get(str(identifier))
+        item = crate["index"].get(str(identifier))
+        # Rustdoc lists the path of a derive macro under another identifier.
+        is_derive = item and item["inner"].get("proc_macro", {}).get("kind") == "derive"
+        key = ("proc_derive", path) if is_derive else key_of(crate, identifier)
         self._found[key].add((hidden, path.count("::"), path))
         if item and item["crate_id"] == 0:
             self.definitions[key] = crate, item
@@ -49,13 +63,13 @@ class PublicItems:
         for child in (crate["index"][str(identifier)] for identifier in module["inner"]["module"]["items"]):
             if child["visibility"] != "public":
                 continue
-            is_hidden = hidden or {"other": "#[doc(hidden)]"} in child["attrs"]
+            hides = hidden or is_hidden(child)
             use = child["inner"].get("use")
             if not use:
-                self._visit(crate, child["id"], f"{path}::{child['name']}", is_hidden, parents)
+                self._visit(crate, child["id"], f"{path}::{child['name']}", hides, parents)
             elif not use["is_glob"]:
-                self._visit(crate, use["id"], f"{path}::{use['name']}", is_hidden, parents)
+                self._visit(crate, use["id"], f"{path}::{use['name']}", hides, parents)
             elif "module" in (source := crate["index"].get(str(use["id"]), {"inner": {}}))["inner"]:
-                self._visit_children(crate, source, path, is_hidden, parents)
+                self._visit_children(crate, source, path, hides, parents)
             else:
                 raise ValueError(f"{path} re-exports {use['source']}::*; re-export these items by name")

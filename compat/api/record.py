@@ -3,63 +3,29 @@
 import json
 import lzma
 import sys
+from collections.abc import Collection
 from pathlib import Path
 
+import crates
+import earlier_pins
 import python_api
 import rustdoc
 import signatures
 from rustdoc import Json
 
-# Every library that `rialtod` or `rialto` links, and `rialto_chaos` and `rialto_locks_sim`, which 5dfb702c released.
-LIBRARIES = [
-    "rialto_chaos",
-    "rialto_cli",
-    "rialto_client",
-    "rialto_compose",
-    "rialto_data",
-    "rialto_linger",
-    "rialto_locks",
-    "rialto_locks_service",
-    "rialto_locks_sim",
-    "rialto_node",
-    "rialto_node_acme",
-    "rialto_node_api",
-    "rialto_node_audit",
-    "rialto_node_backups",
-    "rialto_node_base",
-    "rialto_node_block",
-    "rialto_node_dns",
-    "rialto_node_driver",
-    "rialto_node_executor",
-    "rialto_node_floating",
-    "rialto_node_images",
-    "rialto_node_logs",
-    "rialto_node_mesh",
-    "rialto_node_mirror",
-    "rialto_node_network",
-    "rialto_node_notify",
-    "rialto_node_oidc",
-    "rialto_node_otlp",
-    "rialto_node_outbound",
-    "rialto_node_pools",
-    "rialto_node_proxy",
-    "rialto_node_task",
-    "rialto_node_tunnel",
-    "rialto_node_upgrade",
-    "rialto_operations",
-    "rialto_paths",
-    "rialto_pools",
-    "rialto_protocol",
-    "rialto_sim",
-    "rialto_sizing",
-    "rialto_storage",
-    "rialto_version",
-]
+RELEASES = rustdoc.ROOT / "compat/releases"
 
 
-def record_rust(commit: str, crates: dict[str, Json], directory: Path) -> None:
-    (directory / "rustdoc.json.xz").write_bytes(lzma.compress(json.dumps(crates, separators=(",", ":")).encode()))
-    (directory / "signatures.rs").write_text(signatures.generate(commit, crates))
+def pins_before(commit: str) -> dict[str, set[str]]:
+    """Returns the checks of all other releases, because only the newest one is ever recorded."""
+    return earlier_pins.read(file.read_text() for file in RELEASES.glob("*/*.rs") if file.parent.name != commit)
+
+
+def record_rust(commit: str, described: dict[str, Json], libraries: Collection[str], directory: Path) -> None:
+    """Pins the additions to `libraries`. `described` also has the crates whose types they may name."""
+    pinned = {name: described[name] for name in sorted(libraries)}
+    (directory / "rustdoc.json.xz").write_bytes(lzma.compress(json.dumps(pinned, separators=(",", ":")).encode()))
+    (directory / "signatures.rs").write_text(signatures.generate(commit, described, libraries, pins_before(commit)))
 
 
 def record_python(commit: str, directory: Path) -> None:
@@ -71,10 +37,14 @@ def record_python(commit: str, directory: Path) -> None:
 
 
 def main(commit: str) -> None:
-    directory = rustdoc.ROOT / "compat/releases" / commit
+    directory = RELEASES / commit
     directory.mkdir(exist_ok=True)
     record_python(commit, directory)
-    record_rust(commit, rustdoc.describe_commit(commit, LIBRARIES), directory)
+
+    # A public crate may name the released types of an internal one.
+    released = {path.partition("::")[0] for path in pins_before(commit)}
+    described = rustdoc.describe_commit(commit, {*crates.public(), *released})
+    record_rust(commit, described, crates.public(), directory)
 
 
 if __name__ == "__main__":

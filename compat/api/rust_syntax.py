@@ -29,6 +29,7 @@ _FOREIGN_PATHS = [
     (r"http_body::Body", "hyper::body::Body"),
     (r"nix::.*", r"\g<0>"),
     (r"serde_core::(.*)", r"serde::\1"),
+    (r"tokio::runtime::task::(?:.*::)?(\w+)", r"tokio::task::\1"),
     (r"tokio::(sync::(?:mpsc|oneshot|watch|broadcast)|\w+)::(?:.*::)?(\w+)", r"tokio::\1::\2"),
     (r"(tokio_util|toml)::(\w+)::(?:.*::)?(\w+)", r"\1::\2::\3"),
 ]
@@ -66,15 +67,22 @@ class Syntax:
     """The name for elided lifetimes."""
 
     def name(self, item: int) -> str:
+        if str(item) not in self.crate["paths"]:
+            raise Unnameable("a type inside a block")
+
         key = key_of(self.crate, item)
         if key == self.subject:
             return "It"
-        if key in self.items.paths:
+        if key in self.items.paths and key in self.items.definitions:
             return self.items.paths[key][0]
+
+        # The type of a dependency keeps its own name, even if one of the crates re-exports it.
         path = re.sub(r"^(core|alloc)::", "std::", key[1])
         for pattern, public in _FOREIGN_PATHS:
             if match := re.fullmatch(pattern, path):
                 return match.expand(public)
+        if key in self.items.paths:
+            return self.items.paths[key][0]
         raise Unnameable(path)
 
     def path(self, path: Json, constraints: Iterable[str] = ()) -> str:

@@ -1,7 +1,7 @@
-"""Runs cargo-semver-checks on each released library. Usage: semver.py RELEASE
+"""Runs cargo-semver-checks on each released library. Usage: semver.py RELEASE...
 
-The tool cannot follow a re-export into another crate, and it regards a hidden alias as a removal. The release's
-`signatures.rs` is the allowlist for these findings, so each one is backed by a check that the compiler makes.
+The tool cannot follow a re-export into another crate, and it regards a hidden alias as a removal. The files
+`signatures.rs` are the allowlist for these findings, so each one is backed by a check that the compiler makes.
 """
 
 import json
@@ -14,16 +14,19 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
+import earlier_pins
 import rustdoc
 from public_items import PublicItems
 from rustdoc import ROOT, TARGET, Json
 
+_RELEASES = ROOT / "compat/releases"
 _FINDINGS_EXIT_CODE = 100
 _ALLOWED_LINTS = re.compile(
     r"(module|struct|enum|trait|function|pub_module_level_const|pub_static)_(missing|now_doc_hidden)"
 )
-# Libraries whose modules have moved to another crate under the same names. The tool compares them with that crate too.
-_MOVED_TO = {"rialto_protocol": "rialto_data", "rialto_operations": "rialto_data"}
+# Libraries whose modules have moved to another crate since a release, under the same names. The tool compares them with
+# that crate too.
+_MOVED_TO = {("293ea295", "rialto_protocol"): "rialto_data", ("293ea295", "rialto_operations"): "rialto_data"}
 
 
 class Finding(NamedTuple):
@@ -46,11 +49,6 @@ def findings(released: Json, current: Json) -> list[Finding]:
     ):
         sys.exit(f"{result.stdout}{result.stderr}cargo-semver-checks failed with exit code {result.returncode}")
     return found
-
-
-def pinned_paths(signatures: str) -> set[str]:
-    """Returns the paths that a file of compile checks pins."""
-    return {path for paths in re.findall(r"^pin!\(([\w:#= ]+) \{", signatures, re.M) for path in paths.split(" = ")}
 
 
 def is_allowed(finding: Finding, released: PublicItems, current: PublicItems, pinned: set[str]) -> bool:
@@ -98,7 +96,7 @@ def check_the_gate() -> None:
     """
     released = describe("sample", old)
     current = renamed(describe("moved", new), "sample")
-    pinned = pinned_paths("pin!(sample::Grows {});\npin!(sample::Pinned {});\npin!(sample::Former {});")
+    pinned = set(earlier_pins.read(["pin!(sample::Grows {});\npin!(sample::Pinned {});\npin!(sample::Former {});"]))
     breaking, allowed = check("sample", released, current, pinned)
     rejected = sorted((finding.lint, finding.message.split()[1].rstrip(",")) for finding in breaking)
     if rejected != [("constructible_struct_adds_field", "Grows.new"), ("struct_missing", "sample::Unpinned")]:
@@ -117,30 +115,56 @@ def rebuilt(release: str, libraries: list[str], version: int) -> dict[str, Json]
     return crates
 
 
-def main(release: str) -> int:
-    check_the_gate()
-    directory = ROOT / "compat/releases" / release
-    # The allowlist counts only if the compiler accepts it.
-    if f'#[path = "../releases/{release}/signatures.rs"]' not in (ROOT / "compat/tests/paths.rs").read_text():
-        sys.exit(f"compat/tests/paths.rs does not include the compile checks of {release}")
-    failed = subprocess.run(["cargo", "check", "--quiet", "--workspace", "--test", "paths"], cwd=ROOT).returncode != 0
-    pinned = pinned_paths((directory / "signatures.rs").read_text())
+def allowlist() -> set[str]:
+    """Returns the paths that any release pins. A release omits those that an earlier one has."""
+    files = sorted(_RELEASES.glob("*/signatures.rs"))
+    included = (ROOT / "compat/examples/paths.rs").read_text()
+    for release in (file.parent.name for file in files):
+        if f'#[path = "../releases/{release}/signatures.rs"]' not in included:
+            sys.exit(f"compat/examples/paths.rs does not include the compile checks of {release}")
 
-    released = json.loads(lzma.decompress((directory / "rustdoc.json.xz").read_bytes()))
-    current = rustdoc.describe(ROOT, TARGET, {*released, *_MOVED_TO.values()})
-    version, recorded = (next(iter(crates.values()))["format_version"] for crates in (current, released))
-    if version != recorded:
+    return set(earlier_pins.read(file.read_text() for file in files))
+
+
+def breaks(release: str, released: dict[str, Json], current: dict[str, Json], pinned: set[str]) -> bool:
+    """Prints the breaking changes since a release, and tells whether there is one."""
+    version = next(iter(current.values()))["format_version"]
+    if version != next(iter(released.values()))["format_version"]:
         released = rebuilt(release, list(released), version)
+
+    failed = False
     for name in released:
         breaking, allowed = check(name, released[name], current[name], pinned)
-        if name in _MOVED_TO:
-            breaking += check(name, released[name], renamed(current[_MOVED_TO[name]], name), pinned)[0]
+        if moved_to := _MOVED_TO.get((release, name)):
+            breaking += check(name, released[name], renamed(current[moved_to], name), pinned)[0]
+
         print(f"{name}: {len(breaking)} breaking changes since {release}, {allowed} findings left to signatures.rs")
         for finding in breaking:
             print(f"  {finding.lint}: {finding.message}")
         failed |= bool(breaking)
+
+    return failed
+
+
+def main(releases: list[str]) -> int:
+    check_the_gate()
+
+    # The allowlist counts only if the compiler accepts it.
+    pinned = allowlist()
+    command = ["cargo", "check", "--quiet", "--workspace", "--example", "paths"]
+    failed = subprocess.run(command, cwd=ROOT).returncode != 0
+
+    recordings = {
+        release: json.loads(lzma.decompress((_RELEASES / release / "rustdoc.json.xz").read_bytes()))
+        for release in releases
+    }
+    libraries = {name for released in recordings.values() for name in released}
+    current = rustdoc.describe(ROOT, TARGET, {*libraries, *_MOVED_TO.values()})
+    for release, released in recordings.items():
+        failed |= breaks(release, released, current, pinned)
+
     return int(failed)
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1]) if len(sys.argv) == 2 else __doc__)
+    sys.exit(main(sys.argv[1:]) if sys.argv[1:] else __doc__)

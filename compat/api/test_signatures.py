@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 
+import earlier_pins
 import rustdoc
 from signatures import generate
 
@@ -20,7 +21,8 @@ pub async fn wait(name: &str) {}
 impl Closed { pub fn get(&self, key: &str) -> &str { &self.name } }
 pub trait Port: Send { fn send(&self, byte: u8); fn flush(&self) {} }
 pub trait Topic { const NAME: &'static str; const MAX: u32 = 1; }
-#[doc(hidden)] pub use Closed as Former;
+pub trait Unwrap<T>: Sized { fn unwrap(self) -> Option<T>; }
+pub use Closed as Former;
 """
 
 
@@ -30,7 +32,7 @@ def errors(tmp_path_factory):
     library = ["sample.rs", "--edition=2024", "--crate-type=lib"]
     (directory / "sample.rs").write_text(SAMPLE)
     crate = rustdoc.run(library, directory, dict(os.environ))
-    (directory / "checks.rs").write_text(generate("sample", {"sample": crate}))
+    (directory / "checks.rs").write_text(generate("sample", {"sample": crate}, ["sample"], {}))
 
     def compile_against(old, new):
         assert old in SAMPLE
@@ -50,6 +52,7 @@ def errors(tmp_path_factory):
         ("Room, Unknown", "Room, Unknown, Relay"),
         ("Room, Unknown", "Room, Relay = 2, Unknown = 1"),
         ("fn flush(&self) {}", "fn flush(&self) {} fn close(&self) {}"),
+        ("pub use Closed as Former", "#[doc(hidden)] pub use Closed as Former"),
         ("pub struct Other;", "mod moved { pub struct Renamed; } pub use moved::Renamed as Other;"),
     ],
 )
@@ -79,6 +82,7 @@ def test_a_compatible_change_compiles(errors, old, new):
         ("fn flush(&self) {}", "", "E0407"),
         ("byte: u8", "byte: u16", "E0053"),
         ("Port: Send", "Port: Send + Sync", "E0277"),
+        ("-> Option<T>", "-> Vec<T>", "E0053"),
         ("MAX: u32", "MAX: u64", "E0326"),
         ("MAX: u32 = 1", "MAX: u32", "E0046"),
         ("pub struct Other;", "", "E0432"),
@@ -87,7 +91,7 @@ def test_a_compatible_change_compiles(errors, old, new):
         ("pub size: u8", "", "E0026"),
         ("One,", "", "E0599"),
         ("pub use Closed as Former", "pub use Other as Former", "ambiguous"),
-        ("#[doc(hidden)] pub use Closed as Former;", "", "E0432"),
+        ("pub use Closed as Former;", "", "E0432"),
     ],
 )
 def test_a_breaking_change_does_not_compile(errors, old, new, error):
@@ -103,4 +107,44 @@ def test_the_items_of_a_module_from_another_crate_are_pinned_under_both_paths(tm
         "low": rustdoc.run(["low.rs", *flags], tmp_path, dict(os.environ)),
         "top": rustdoc.run(["top.rs", *flags, "--extern=low=liblow.rmeta"], tmp_path, dict(os.environ)),
     }
-    assert "pin!(low::model::Moved = top::model::Moved {" in generate("sample", crates)
+    assert "pin!(low::model::Moved = top::model::Moved {" in generate("sample", crates, crates, {})
+
+    only_top = generate("sample", crates, ["top"], {})
+    assert "pin!(top::model::Moved {" in only_top
+    assert "low::" not in only_top
+
+
+def pins(directory, source, earlier=""):
+    (directory / "sample.rs").write_text(source)
+    crate = rustdoc.run(["sample.rs", "--edition=2024", "--crate-type=lib"], directory, dict(os.environ))
+    return generate("sample", {"sample": crate}, ["sample"], earlier_pins.read([earlier]))
+
+
+def test_hidden_items_are_not_pinned(tmp_path):
+    source = """
+        #[doc(hidden)] pub struct SecretType;
+        #[doc(hidden)] pub mod secret_module { pub struct Inner; }
+        #[doc(hidden)] pub use Shown as SecretAlias;
+        pub use SecretType as SecretReexport;
+        pub struct Shown { pub size: u8, #[doc(hidden)] pub secret_field: u8 }
+        impl Shown { #[doc(hidden)] pub fn secret_method() {} pub fn leak() -> SecretType { SecretType } }
+        #[doc(hidden)] impl Shown { pub fn secret_block() {} }
+        pub enum Level { Low, #[doc(hidden)] SecretVariant, High }
+        pub trait Port { fn send(&self); #[doc(hidden)] fn secret_default(&self) {} }
+    """
+    generated = pins(tmp_path, source)
+
+    assert "secret" not in generated.lower()
+    assert all(shown in generated for shown in ["It { size, .. }", "It::leak()", "It::High as i128 == 2", "fn send("])
+
+
+def test_a_release_pins_only_what_it_adds(tmp_path):
+    first = pins(tmp_path, SAMPLE)
+    assert earlier_pins.read([pins(tmp_path, SAMPLE, first)]) == {}
+
+    additions = "impl Closed { pub fn clear(&mut self) {} } pub use Other as Alias; pub struct New;"
+    added = earlier_pins.read([pins(tmp_path, SAMPLE + additions, first)])
+
+    assert added.keys() == {"sample::Closed", "sample::Other", "sample::Alias", "sample::New"}
+    assert added["sample::Closed"] == {"fn clear_(a0: &mut It) { It::clear(a0); }"}
+    assert added["sample::Alias"] == set()

@@ -39,6 +39,8 @@ const SAMPLES: &[(&str, &str)] = &[
     ("<CONDITION>", "node.labels.zone==a"),
     ("<NAME=COUNT>", "licence=1"),
     ("<NAME=VALUE>", "A=1"),
+    ("<NAME=SECRET>", "A=sample"),
+    ("<[SERVICE[:PORT]=]NAME>", "web:8000=shop.example.com"),
     ("<IP>", "192.0.2.1"),
     ("<CIDR,", "192.0.2.0/24"),
     ("<CRON>", "@daily"),

@@ -11,7 +11,8 @@
 //! | `removed` | An app that was removed |
 //!
 //! Since release 5dfb702c, a recording also has the content of [`crate::tenants`], a TLS root and a backup file. Since
-//! release 293ea295, it has the content of [`crate::features`] and a scheduled backup.
+//! release 293ea295, it has the content of [`crate::features`] and a scheduled backup. Since release bb2a02a6, it has
+//! the content of [`crate::protocol_5`].
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,6 +30,7 @@ use crate::cluster::{self, ETCD, TIMEOUT, now, retry, wait_for};
 use crate::features::{self, Features, LEAP_DAY, Servers, acme, logs, shared};
 use crate::http::{Request, elements, get, text};
 use crate::image::{GREETING, Image};
+use crate::protocol_5::{self, Protocol5};
 use crate::tenants::{self, Tenants};
 
 /// The value of the secret `password`.
@@ -80,6 +82,8 @@ pub struct State {
     pub restored: BTreeMap<String, Value>,
     /// The data of protocol 4, since release 293ea295.
     pub features: Option<Features>,
+    /// The data of protocol 5, since release bb2a02a6.
+    pub protocol_5: Option<Protocol5>,
 }
 
 impl State {
@@ -99,15 +103,18 @@ pub fn record(binaries: &Binaries, release: &Path) -> Result<()> {
     deploy_apps(&lab)?;
     let tenants = Some(Tenants::create(&lab)?);
     let servers = Servers::start(&lab)?;
+    let added = Protocol5::create(&lab, &servers.git)?;
     let mut features = Features::create(&lab, &servers)?;
     acme::order(&lab, &mut features.roots, |enable| enable.fetch(lab.machine(0)))?;
     for machine in &lab.machines()[..3] {
         features.check(machine, &servers, now())?;
+        added.check(machine)?;
     }
-    let mut state = State { tenants, features: Some(features), ..describe(&lab)? };
+    let mut state = State { tenants, features: Some(features), protocol_5: Some(added), ..describe(&lab)? };
     let mut enable = lab.machine(0).cli_command(&["backups", "enable", shared::RESTIC, "--schedule", LEAP_DAY]);
     run_within(enable.envs([PASSPHRASE]), TIMEOUT)?.ok()?;
     state.permanent.extend(features::definitions(lab.machine(0))?);
+    state.permanent.extend(protocol_5::definitions(lab.machine(0))?);
     let mut backup = lab.machine(0).cli_command(&["backup", &release.join(BACKUP).to_string_lossy()]);
     run_within(backup.envs([PASSPHRASE]), TIMEOUT)?.ok()?;
     // The peers stop as for an upgrade and leave their tasks running. Then the machines lose power.
@@ -138,6 +145,7 @@ pub fn record(binaries: &Binaries, release: &Path) -> Result<()> {
         state.restored.insert(path, response);
     }
     state.restored.extend(features::definitions(lab.machine(0))?);
+    state.restored.extend(protocol_5::definitions(lab.machine(0))?);
     Ok(fs::write(release.join(STATE), serde_json::to_string_pretty(&state)? + "\n")?)
 }
 
@@ -170,6 +178,17 @@ pub fn restore_scheduled_backup(lab: &mut Lab, release: &Path, time: i64) -> Res
     features::prepare(lab)?;
     archive::unpack(lab, release, &[shared::NAME])?;
     start_from(lab.machine_mut(0), shared::RESTIC, time)
+}
+
+/// Starts an empty cluster on the first machine, which can reach the recorded restic repositories.
+pub fn start_beside_repositories(lab: &mut Lab, release: &Path, time: i64) -> Result<()> {
+    features::prepare(lab)?;
+    archive::unpack(lab, release, &[shared::NAME])?;
+
+    let machine = lab.machine_mut(0);
+    machine.set_clock(time - now())?;
+    machine.spawn(&[])?;
+    cluster::wait_until_ready(machine)
 }
 
 fn start_from(machine: &mut Machine, backup: &str, time: i64) -> Result<()> {

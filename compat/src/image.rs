@@ -72,7 +72,7 @@ fn descriptor(kind: &str, blob: &[u8]) -> Value {
     json!({"mediaType": media_type(kind), "digest": digest(blob), "size": blob.len()})
 }
 
-fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
+pub(crate) fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     for (path, content) in files {
         let mut header = tar::Header::new_ustar();

@@ -9,6 +9,7 @@
 //! | [`data`] | Fills, archives and restores the data directories of three peers |
 //! | [`tenants`] | Creates and checks namespaces, tokens, a hard limit, a framework and shipped content |
 //! | [`features`] | Creates and checks mirrors, backups, routes and the other data of protocol 4 |
+//! | [`protocol_5`] | Creates and checks an app's backup, a built image and the other data of protocol 5 |
 //! | [`commands`], [`settings`] | Commands, flags, environment variables and configuration keys |
 //! | [`routes`] | Calls every HTTP route and describes the responses |
 //! | [`facts`] | The text format of the recordings |
@@ -22,6 +23,7 @@ pub mod facts;
 pub mod features;
 pub mod http;
 pub mod image;
+pub mod protocol_5;
 pub mod routes;
 pub mod settings;
 pub mod tenants;
@@ -32,7 +34,7 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 
 /// The commits of the releases, oldest first. Each names a directory in [`releases`].
-pub const RELEASES: [&str; 3] = ["0a461c7", "5dfb702c", "293ea295"];
+pub const RELEASES: [&str; 4] = ["0a461c7", "5dfb702c", "293ea295", "bb2a02a6"];
 
 /// Returns the directory that holds one directory of frozen files for each release.
 pub fn releases() -> PathBuf {

@@ -49,7 +49,7 @@ pub const SETTINGS: &[(&str, &str, &str)] = &[
     ("log-format", "json", r#"log-format = "json""#),
 ];
 
-/// The settings that release 293ea295 added, in the form of [`SETTINGS`]. The daemon's `Config` has no fields for them.
+/// The settings that were added after 5dfb702c, in the form of [`SETTINGS`]. The daemon's `Config` has no fields for them.
 ///
 /// The daemon reads the file of `acme-dns-key` with its settings, so it must run in the directory of this crate.
 pub const ADDED_SETTINGS: &[(&str, &str, &str)] = &[
@@ -67,11 +67,14 @@ pub const ADDED_SETTINGS: &[(&str, &str, &str)] = &[
     ("site", "office", r#"site = "office""#),
     ("encrypt", "always", r#"encrypt = "always""#),
     ("relay", "never", r#"relay = "never""#),
+    ("mtu", "1400", "mtu = 1400"),
+    ("offload", "off", r#"offload = "off""#),
 ];
 
-/// Keys of the configuration file that have no flag.
+/// Keys of the configuration file that have no flag, and further values of other keys.
 const FILE_ONLY: &[&str] = &[
     "stop-tasks = true",
+    r#"encrypt = "between-sites""#,
     r#"devices.fpga.units = [["/dev/null"]]"#,
     r#"devices.fpga = {units = [["/dev/null"]], shared = ["/dev/zero"]}"#,
     r#"registries.default = "registry.example""#,

@@ -8,7 +8,8 @@ from runner import ROOT, Part
 NEXTEST = "scripts/nextest run --profile long"
 RELEASES = sorted(path.name for path in (ROOT / "compat/releases").iterdir())
 CORES = os.cpu_count() or 1
-LAST_RELEASE = "293ea295"
+# From this release on, cargo-semver-checks compares each one. None replaces another, because they pin different items.
+SEMVER_RELEASES = "293ea295 bb2a02a6"
 
 
 def tests(name: str, filterset: str, variables: str) -> Part:
@@ -91,6 +92,7 @@ VERIFY = [
     SETUP,
     BUILD,
     *(part for release in RELEASES for part in upgrade_from(release)),
+    ignored("compat-year", "binary(compat) & test(opens_a_year)"),
     ignored("lab-cluster", labs("backup clients failover quotas registry_faults replacements upgrade")),
     ignored("lab-confined", labs("confined_runs")),
     ignored("lab-network", labs("doctor fallback floating routes sites"), jobs=2),
@@ -118,7 +120,7 @@ VERIFY = [
     tests("full-unit", "not (binary(stories) | binary(lab))", f"{FULL} ETCD_SEEDS=100"),
     tests("full-lab", "binary(lab)", FULL),
     *seeded(1),
-    Part("semver", f"PATH=$(scripts/install-semver-checks):$PATH; python3 -B compat/api/semver.py {LAST_RELEASE}"),
+    Part("semver", f"PATH=$(scripts/install-semver-checks):$PATH; python3 -B compat/api/semver.py {SEMVER_RELEASES}"),
     Part("macos", "scripts/check-macos", needs=()),
     Part("demo", "make demo", needs=()),
     Part("release", "make build", needs=()),

@@ -1,6 +1,6 @@
 //! Records the fixtures of a release with its binaries. Needs root.
 //!
-//! Usage: `record-release BINARIES OUTPUT [data] [cli] [http] [http-4]`. Without a part, it records all.
+//! Usage: `record-release BINARIES OUTPUT [data] [cli] [http] [http-4] [http-5]`. Without a part, it records all.
 
 use std::fs;
 use std::path::Path;
@@ -15,11 +15,11 @@ const HTTP_RUNS: usize = 3;
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [binaries, output, parts @ ..] = &arguments[..] else {
-        bail!("usage: record-release BINARIES OUTPUT [data] [cli] [http] [http-4]");
+        bail!("usage: record-release BINARIES OUTPUT [data] [cli] [http] [http-4] [http-5]");
     };
     let (binaries, output) = (cluster::binaries_in(Path::new(binaries))?, &std::path::absolute(output)?);
     fs::create_dir_all(output)?;
-    let all = ["data", "cli", "http", "http-4"].map(String::from);
+    let all = ["data", "cli", "http", "http-4", "http-5"].map(String::from);
     for part in if parts.is_empty() { &all } else { parts } {
         match part.as_str() {
             "data" => data::record(&binaries, output)?,
@@ -35,7 +35,11 @@ fn main() -> Result<()> {
                 let observe = || routes::observe_protocol_4(&mut cluster::machines(4, &binaries)?, &Facts::default());
                 fs::write(output.join("http-4.txt"), record_http(observe)?.to_string())?;
             }
-            _ => bail!("unknown part `{part}`; use data, cli, http or http-4"),
+            "http-5" => {
+                let observe = || routes::observe_protocol_5(&mut cluster::machines(1, &binaries)?, &Facts::default());
+                fs::write(output.join("http-5.txt"), record_http(observe)?.to_string())?;
+            }
+            _ => bail!("unknown part `{part}`; use data, cli, http, http-4 or http-5"),
         }
         eprintln!("recorded {part}");
     }

@@ -40,7 +40,7 @@ use crate::http::{Request, get};
 pub const PROGRAMS: [&str; 4] = ["busybox", "git", "openssl", "restic"];
 /// The index of the machine that runs the Git server and the ACME server.
 pub const OUTSIDE: usize = 3;
-/// A schedule with no run in the 400 days after the recording of release 293ea295.
+/// A schedule with no run in the 400 days after any of the recordings.
 pub(crate) const LEAP_DAY: &str = "0 0 29 2 *";
 
 /// The servers outside the cluster.
@@ -141,8 +141,13 @@ pub fn definitions(machine: &Machine) -> Result<BTreeMap<String, Value>> {
         ("/v1/sso", &["providers"]),
         ("/v1/sso/providers", &["providers"]),
     ];
+    select(machine, &selections)
+}
+
+/// Returns the named fields of the response to each path.
+pub(crate) fn select(machine: &Machine, selections: &[(&str, &[&str])]) -> Result<BTreeMap<String, Value>> {
     let mut definitions = BTreeMap::new();
-    for (path, fields) in selections {
+    for &(path, fields) in selections {
         let response = get(machine, path)?;
         definitions.insert(path.into(), fields.iter().map(|field| (*field, response[field].clone())).collect());
     }

@@ -111,11 +111,21 @@ pub(super) fn check_other_copy(machine: &Machine) -> Result<()> {
     expect(machine, "mirror", "latest")
 }
 
-/// Waits until two copies are in sync and satisfy `is_ready`. Returns them, with the primary first.
+/// Calls [`wait_for_copies`] for the mirror of `bank`.
 pub(crate) fn wait_for_mirror(machine: &Machine, is_ready: impl Fn(&[Value]) -> bool) -> Result<Value> {
+    wait_for_copies(machine, NAMESPACE, "bank/mirror", is_ready)
+}
+
+/// Waits until two copies are in sync and satisfy `is_ready`. Returns them, with the primary first.
+pub(crate) fn wait_for_copies(
+    machine: &Machine,
+    namespace: &str,
+    name: &str,
+    is_ready: impl Fn(&[Value]) -> bool,
+) -> Result<Value> {
     retry("a healthy mirror", || {
-        let list = get(machine, &format!("/v1/volumes?namespace={NAMESPACE}"))?;
-        let volume = elements(&list["volumes"]).iter().find(|row| row["name"] == "bank/mirror").context("no volume")?;
+        let list = get(machine, &format!("/v1/volumes?namespace={namespace}"))?;
+        let volume = elements(&list["volumes"]).iter().find(|row| row["name"] == name).context("no volume")?;
         let copies = elements(&volume["mirror"]["copies"]);
         ensure!(volume["mirror"]["state"] == "healthy" && copies.len() == 2 && is_ready(copies), "{volume}");
         Ok(copies.into())

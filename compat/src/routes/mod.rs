@@ -8,11 +8,13 @@
 //! | `scenario` | The requests, in order |
 //! | `protocol_3` | The requests for the routes that release 5dfb702c added |
 //! | `protocol_4` | The requests for the routes that release 293ea295 added, in a cluster of their own |
+//! | `protocol_5` | The requests for most routes that release bb2a02a6 added, on one machine. `protocol_4` has the others. |
 //! | `shape` | Turns a response into facts |
 //! | `registry` | A registry that holds a download open, so that a pull can be observed |
 
 mod protocol_3;
 mod protocol_4;
+mod protocol_5;
 mod registry;
 mod scenario;
 mod shape;
@@ -48,6 +50,16 @@ pub fn observe_protocol_4(lab: &mut Lab, expected: &Facts) -> Result<Facts> {
     cluster::bootstrap(lab)?;
     let mut facts = Facts::default();
     protocol_4::run(&mut Observer { machine: lab.machine(0), expected, facts: &mut facts }, lab)?;
+    Ok(facts)
+}
+
+/// Like [`observe`], for the routes of protocol 5. It needs one machine, `buildah` and [`features::PROGRAMS`].
+pub fn observe_protocol_5(lab: &mut Lab, expected: &Facts) -> Result<Facts> {
+    features::prepare(lab)?;
+    lab.machine_mut(0).start(&[])?;
+
+    let mut facts = Facts::default();
+    protocol_5::run(&mut Observer { machine: lab.machine(0), expected, facts: &mut facts }, lab)?;
     Ok(facts)
 }
 

@@ -13,6 +13,7 @@ use rialto_compat::features::endpoint::Endpoint;
 use rialto_compat::features::{self, Servers, pools, sign_on, targets, volumes};
 use rialto_compat::http::{Request, contains, elements, get, text};
 use rialto_compat::image::{self, GREETING, Image};
+use rialto_compat::protocol_5::{built_image, route_keys};
 use rialto_compat::{releases, tenants};
 use serde_json::{Value, json};
 
@@ -138,12 +139,15 @@ impl Restored {
         tenants::raise_hard_limit(machine).unwrap();
     }
 
-    /// Returns the servers that the checks have used, if the recording has the data of protocol 4.
+    /// Returns the servers that the checks have used, if the recording has the data of protocol 4 or later.
     fn check_features(&self) -> Option<Servers> {
         let features = self.state.features.as_ref()?;
         let servers = Servers::start(&self.lab).unwrap();
         for machine in self.peers() {
             features.check(machine, &servers, self.started_at).unwrap();
+            if let Some(added) = &self.state.protocol_5 {
+                added.check(machine).unwrap();
+            }
         }
         features.check_copies(self.lab.machine(0)).unwrap();
         Some(servers)
@@ -205,6 +209,9 @@ fn check_a_minute_later(release: &str) {
     cluster.check_permanent_content();
     if let Some((features, servers)) = cluster.state.features.as_ref().zip(cluster.check_features()) {
         features.check_transfers(cluster.lab.machine(0), &servers).unwrap();
+        if let Some(added) = &cluster.state.protocol_5 {
+            added.check_changes(&cluster.lab, &servers.git).unwrap();
+        }
     }
     data::ROLLED_BACK.iter().for_each(|app| cluster.check_rollback(app));
     if let Some(tenants) = &cluster.state.tenants {
@@ -257,6 +264,17 @@ fn the_data_of_293ea295_opens_a_year_after_the_recording() {
     check_a_year_later("293ea295");
 }
 
+#[test]
+fn the_data_of_bb2a02a6_opens_a_minute_after_the_recording() {
+    check_a_minute_later("bb2a02a6");
+}
+
+#[test]
+#[ignore = "repeats the checks of the test above at a later date; `make verify` runs it"]
+fn the_data_of_bb2a02a6_opens_a_year_after_the_recording() {
+    check_a_year_later("bb2a02a6");
+}
+
 /// Checks the only machine of a cluster that was restored from a backup.
 fn check_backup_content(machine: &Machine, state: &State) {
     assert!(!state.restored.is_empty());
@@ -275,6 +293,10 @@ fn check_backup_content(machine: &Machine, state: &State) {
     features.roots.check_floating_address(machine, state.recorded_at).unwrap();
     targets::check_notification(machine, &endpoint).unwrap();
     sign_on::check(machine, state.recorded_at).unwrap();
+
+    if state.protocol_5.is_some() {
+        route_keys::check(machine).unwrap();
+    }
 }
 
 fn check_backup_file(release: &str) {
@@ -299,13 +321,44 @@ fn the_backup_of_293ea295_is_restored() {
 }
 
 #[test]
-fn the_scheduled_backup_of_293ea295_is_restored_with_its_image_and_volume() {
+fn the_backup_of_bb2a02a6_is_restored() {
+    if can_run_features() {
+        check_backup_file("bb2a02a6");
+    }
+}
+
+fn check_scheduled_backup(release: &str) {
     let Some(mut lab) = machines(1).filter(|_| can_run_features()) else { return };
-    let release = releases().join("293ea295");
+    let release = releases().join(release);
     let state = State::read(&release).unwrap();
     data::restore_scheduled_backup(&mut lab, &release, state.recorded_at + 60).unwrap();
     check_backup_content(lab.machine(0), &state);
     check_image_layer(lab.machine(0));
     volumes::check_backup_content(lab.machine(0)).unwrap();
+    if let Some(added) = &state.protocol_5 {
+        built_image::check_run(lab.machine(0), &added.built_image).unwrap();
+    }
+    assert_eq!(lab.machine_mut(0).stop(TIMEOUT).unwrap(), 0);
+}
+
+#[test]
+fn the_scheduled_backup_of_293ea295_is_restored_with_its_image_and_volume() {
+    check_scheduled_backup("293ea295");
+}
+
+#[test]
+fn the_scheduled_backup_of_bb2a02a6_is_restored_with_its_images_and_volume() {
+    check_scheduled_backup("bb2a02a6");
+}
+
+#[test]
+fn the_app_backup_of_bb2a02a6_is_restored_in_a_new_cluster() {
+    let Some(mut lab) = machines(1).filter(|_| can_run_features()) else { return };
+    let release = releases().join("bb2a02a6");
+    let state = State::read(&release).unwrap();
+
+    data::start_beside_repositories(&mut lab, &release, state.recorded_at + 60).unwrap();
+    state.protocol_5.unwrap().app_backup.check_restore_elsewhere(lab.machine(0)).unwrap();
+
     assert_eq!(lab.machine_mut(0).stop(TIMEOUT).unwrap(), 0);
 }

@@ -7,7 +7,7 @@ use rialto_compat::cluster::{API, retry};
 use rialto_compat::facts::Facts;
 use rialto_compat::http::Request;
 use rialto_compat::settings::{ADDED_SETTINGS, SETTINGS, companions_of, variable_of};
-use rialto_compat::{RELEASES, commands, releases, routes, settings};
+use rialto_compat::{RELEASES, commands, features, releases, routes, settings};
 use rialto_node::config::{Config, ExecutorKind, Overlay, Settings, Surroundings};
 
 use crate::{can_run_features, current, machines};
@@ -49,6 +49,17 @@ fn every_http_route_of_protocol_4_keeps_its_fields() {
     let Some(mut lab) = machines(4) else { return };
     let recorded = recorded_since("293ea295", "http-4.txt");
     assert_kept(&recorded, &routes::observe_protocol_4(&mut lab, &recorded).unwrap());
+}
+
+#[test]
+fn every_http_route_of_protocol_5_keeps_its_fields() {
+    if !features::PROGRAMS.into_iter().chain(["buildah"]).all(rialto_test_support::require_program) {
+        return;
+    }
+
+    let Some(mut lab) = machines(1) else { return };
+    let recorded = recorded_since("bb2a02a6", "http-5.txt");
+    assert_kept(&recorded, &routes::observe_protocol_5(&mut lab, &recorded).unwrap());
 }
 
 #[test]
@@ -132,6 +143,7 @@ fn an_added_flag_its_variable_and_its_key_mean_the_same_and_the_defaults_are_unc
         "--log-budget=2GiB",
         "--encrypt=auto",
         "--relay=auto",
+        "--offload=auto",
         "--upgrade-keys=/etc/rialto/upgrade-keys",
     ];
     assert_eq!(read(&[], None, "").unwrap(), read(&defaults, None, "").unwrap());

@@ -18,6 +18,7 @@ use rialto_compat::cluster::{self, TIMEOUT, now, retry};
 use rialto_compat::data;
 use rialto_compat::features::{self, Features, OUTSIDE, Servers, logs, pools};
 use rialto_compat::http::get;
+use rialto_compat::protocol_5::Protocol5;
 use rialto_compat::tenants::{self, Tenants};
 
 /// How long the load continues after each step.
@@ -125,6 +126,9 @@ fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
     }
     let current = Binaries::find().unwrap();
     let protocol = protocol_of(&released);
+    if protocol >= 5 && !rialto_test_support::require_program("buildah") {
+        return;
+    }
     let mut lab = cluster::machines(5, &released).unwrap();
     if protocol >= 4 {
         features::prepare(&mut lab).unwrap();
@@ -140,6 +144,8 @@ fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
     data::hold_lock(lab.machine(0), "nightly").unwrap();
     let tenants = (protocol >= 3).then(|| Tenants::create(&lab).unwrap());
     let outside = (protocol >= 4).then(|| Servers::start(&lab).unwrap());
+    let added =
+        outside.as_ref().filter(|_| protocol >= 5).map(|outside| Protocol5::create(&lab, &outside.git).unwrap());
     let features = outside.as_ref().map(|outside| (Features::create(&lab, outside).unwrap(), outside));
     let (tasks, processes) = (attempts(lab.machine(0)), servers(&lab));
 
@@ -174,6 +180,9 @@ fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
         if let Some((features, outside)) = &features {
             lab.machines()[..3].iter().for_each(|machine| features.check(machine, outside, now()).unwrap());
         }
+        if let Some(added) = &added {
+            lab.machines()[..3].iter().for_each(|machine| added.check(machine).unwrap());
+        }
     }
     let requests: Vec<u64> = loads.into_iter().map(Load::finish).collect();
     println!(
@@ -193,6 +202,9 @@ fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
     if let Some((features, outside)) = &features {
         features.check_copies(lab.machine(0)).unwrap();
         features.check_transfers(lab.machine(0), outside).unwrap();
+        if let Some(added) = &added {
+            added.check_changes(&lab, &outside.git).unwrap();
+        }
         // The pool's machine runs the release, as one from an old disk image would.
         pools::check_join(&mut lab, &features.pool_request).unwrap();
     }

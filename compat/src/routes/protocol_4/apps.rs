@@ -71,6 +71,7 @@ fn routes(api: &mut Observer, lab: &Lab) -> Result<()> {
     api.get("GET /v1/routes/settings", "/v1/routes/settings")?;
     api.get("GET /v1/routes/challenges/{host}", &format!("/v1/routes/challenges/{ACME_HOST}"))?;
     api.get("GET /v1/routes/acme", "/v1/routes/acme")?;
+    call(api, "POST /v1/routes/renew", "", json!({"hosts": [ACME_HOST]}))?;
     call(api, "DELETE /v1/routes/acme", "", Value::Null)?;
 
     list(api, "/v1/addresses", "addresses")?;

@@ -29,8 +29,25 @@ fn source(api: &mut Observer, git: &GitServer) -> Result<()> {
     call(api, "POST /v1/sources/{name}/poll", "followed", Value::Null)?;
     call(api, "POST /v1/sources/{name}/sync", "followed", Value::Null)?;
     wait_for(api.machine, "/v1/sources/followed", |body| body["state"] == "synced")?;
-    call(api, "PUT /v1/sources/{name}", "followed", source["spec"].take())?;
+    call(api, "PUT /v1/sources/{name}", "followed", source["spec"].clone())?;
+
+    let mut spec = source["spec"].take();
+    spec["paused"] = true.into();
+    spec["tag"] = "v*".into();
+    spec["variables"] = json!({"WORD": "sample"});
+    spec["secret_variables"] = json!({"TOKEN": "git-hook"});
+    Request::new("PUT /v1/sources/followed").json(spec).fetch(api.machine)?;
+    api.get("GET /v1/sources/{name} with variables", "/v1/sources/followed")?;
+    api.forget("GET /v1/sources/{name} with variables", |fact| !fact.starts_with("$.spec"));
+
     call(api, "DELETE /v1/sources/{name}", "followed", Value::Null)?;
+
+    // Whether a plan has a note is a matter of wording.
+    for section in
+        ["GET /v1/sources", "GET /v1/sources/{name}", "POST /v1/sources/{name}/sync", "PUT /v1/sources/{name}"]
+    {
+        api.forget(section, |fact| fact.contains(".notes[]"));
+    }
     Ok(())
 }
 

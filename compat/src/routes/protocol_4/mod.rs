@@ -1,4 +1,4 @@
-//! The requests that reach the routes which release 293ea295 added.
+//! The requests that reach the routes which release 293ea295 added, and the later ones that need the same set-up.
 
 mod apps;
 mod cluster;

@@ -101,6 +101,7 @@ fn cluster_backups(api: &mut Observer) -> Result<()> {
     api.poll("GET /v1/backup/schedule", "/v1/backup/schedule", |body| {
         body["last"].is_object() && body["running_on"].is_null()
     })?;
+    api.poll("GET /v1/backup/stored", "/v1/backup/stored", |body| body["backups"][0].is_object())?;
     call(api, "DELETE /v1/backup/schedule", "", Value::Null)?;
     Ok(())
 }
