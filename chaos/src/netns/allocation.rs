@@ -114,9 +114,10 @@ fn end(number: u16) {
         cleanup::remove_cgroups(&machine.path());
     }
     cleanup::remove_reserved_cgroups(&folder(number));
-    for name in &namespaces {
+    if !namespaces.is_empty() {
+        let removals: String = namespaces.iter().map(|name| format!("netns del {name}\n")).collect();
         // The next sweep retries a failed removal.
-        super::run("ip", &["netns", "del", name]).ok();
+        super::command::feed("ip", &["-force", "-batch", "-"], &removals).ok();
     }
     cleanup::unmount_beneath(&folder(number));
 }

@@ -116,7 +116,7 @@ impl Lab {
                 }
             }
             lab.machines.push(machine);
-            lab.boot(index)?;
+            lab.connect_and_power_on(index)?;
         }
         lab.enforce()?;
         Ok(lab)
@@ -274,7 +274,8 @@ impl Lab {
     /// Creates a machine's namespaces and link without starting its peer.
     pub fn boot(&mut self, index: usize) -> Result<()> {
         let Some(bridge) = self.bridge_of(index) else { return Ok(()) };
-        let (netns, port) = (self.allocation.netns(&port(index)), port(index));
+        let port = port(index);
+        let netns = self.allocation.netns(&port);
         // The old namespace lives until its last socket closes. Its bridge port must be gone before the name can be
         // reused.
         if processes::netns_path(&netns).exists() {
@@ -288,24 +289,31 @@ impl Lab {
                 Err(_) => Ok(()),
             }
         })?;
+        self.connect_and_power_on(index)
+    }
+
+    /// Boots a machine that has neither namespaces nor a link.
+    fn connect_and_power_on(&mut self, index: usize) -> Result<()> {
+        let Some(bridge) = self.bridge_of(index) else { return Ok(()) };
+        let port = port(index);
+        let netns = self.allocation.netns(&port);
+        let mac = self.machines[index].mac();
         run("ip", &["netns", "add", &netns])?;
-        run(
-            "ip",
-            &["link", "add", "name", &port, "netns", bridge, "type", "veth", "peer", "name", "eth0", "netns", &netns],
-        )?;
-        in_namespace(&netns, &format!("link set lo up\nlink set eth0 address {}\n", self.machines[index].mac()))?;
+        let link = format!("link add name {port} type veth peer name eth0 address {mac} netns {netns}\n");
         if let Some(datacentre) = &self.datacentre {
+            in_namespace(bridge, &link)?;
+            in_namespace(&netns, "link set lo up\n")?;
             datacentre.connect(index, &netns)?;
             return self.machines[index].power_on(netns);
         }
-        in_namespace(bridge, &format!("link set {port} master br0\nlink set {port} up\n"))?;
+        in_namespace(bridge, &format!("{link}link set {port} master br0\nlink set {port} up\n"))?;
         let addressing = match self.internet.as_ref().map(|internet| internet.address(index)) {
             Some((address, prefix, via)) => {
                 format!("addr add {address}/{prefix} dev eth0\nroute add default via {via}")
             }
             None => format!("addr add {}/24 dev eth0", self.allocation.address(index)),
         };
-        in_namespace(&netns, &format!("link set eth0 up\n{addressing}\n"))?;
+        in_namespace(&netns, &format!("link set lo up\nlink set eth0 up\n{addressing}\n"))?;
         self.machines[index].power_on(netns)
     }
 
@@ -374,7 +382,10 @@ impl Drop for Lab {
         if std::thread::panicking() {
             self.tell_logs();
         }
-        // The allocation removes the namespaces afterwards.
+        // All machines end at once, so that none spends time on the failure of another. The allocation removes the
+        // cgroups and the namespaces afterwards.
+        let namespaces: Vec<String> = self.machines.iter_mut().filter_map(|machine| machine.netns.take()).collect();
+        processes::kill_all(&namespaces);
         for machine in &mut self.machines {
             machine.power_off();
         }

@@ -352,6 +352,18 @@ impl Machine {
         })
     }
 
+    /// Like [`Machine::api`], with the timeout of a command. A wait calls this, because a start of the CLI costs many
+    /// times as much as the request.
+    pub(super) fn poll<T: DeserializeOwned>(&self, path: &str) -> std::result::Result<T, String> {
+        let request = || {
+            let stream = UnixStream::connect(self.socket())?;
+            stream.set_read_timeout(Some(COMMAND_TIMEOUT))?;
+            http::get(stream, "rialto", path)
+        };
+        let body = request().map_err(|error| format!("GET {path}: {error}"))?.body;
+        serde_json::from_str(&body).map_err(|error| format!("GET {path}: {error}: {body}"))
+    }
+
     /// Sends `GET path` to the peer's API and returns the body.
     fn get(&self, path: &str) -> Result<String> {
         let response = UnixStream::connect(self.socket()).and_then(|stream| http::get(stream, "rialto", path));

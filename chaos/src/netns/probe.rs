@@ -3,14 +3,14 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use rialto_protocol::api::TaskRow;
+use rialto_protocol::api::{MachineRow, Machines, Status, TaskRow, Tasks};
 
 use super::command::TOOL_TIMEOUT;
 use super::{LabError, Machine, Result, http, processes, run_within};
 
 /// The polling interval. It resolves one-second targets without loading a busy host.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The time after which a wait polls the CLI less often, and the longest pause that it then adds.
+/// The time after which a wait polls a peer less often, and the longest pause that it then adds.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 const ADDED_PAUSE_MAX: Duration = Duration::from_millis(150);
 /// The timeout for one probe.
@@ -33,14 +33,13 @@ pub fn until<T>(
     }
 }
 
-/// Adds a pause to the failures of a probe that starts the CLI. Polling an unoptimised CLI otherwise takes half a core.
+/// Adds a pause to the failures of a long wait. An unoptimised peer otherwise spends much of its time on the answers.
 fn paced<T, E>(mut probe: impl FnMut() -> std::result::Result<T, E>) -> impl FnMut() -> std::result::Result<T, E> {
     let began = Instant::now();
     move || {
-        let probed = Instant::now();
         let found = probe();
         if found.is_err() && began.elapsed() > LONG_WAIT {
-            std::thread::sleep(ADDED_PAUSE_MAX.min(2 * probed.elapsed()));
+            std::thread::sleep(ADDED_PAUSE_MAX.min(began.elapsed() / 40));
         }
         found
     }
@@ -59,21 +58,17 @@ impl Machine {
     /// Waits until this peer reports `machines` machines as alive.
     pub fn sees(&self, machines: u32, limit: Duration) -> Result<Duration> {
         let what = format!("{} to see {machines} machines alive", self.name());
-        let probe = || match self.status() {
+        let probe = || match self.poll::<Status>("/v1/status") {
             Ok(status) if status.machines_alive == machines => Ok(()),
             Ok(status) => Err(format!("{} alive", status.machines_alive)),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error),
         };
         Ok(until(&what, limit, paced(probe))?.1)
     }
 
     /// The tasks that this peer lists, except those on machines marked down, whose state is stale.
     pub fn tasks(&self) -> Result<Vec<TaskRow>> {
-        let mut rows = self.ps()?;
-        let machines = self.machines()?;
-        let is_down = |name: &str| machines.iter().any(|machine| machine.name == name && machine.state == "down");
-        rows.retain(|row| !row.machine.as_deref().is_some_and(is_down));
-        Ok(rows)
+        Ok(without_stale(self.ps()?, &self.machines()?))
     }
 
     /// Waits until [`Machine::tasks`] satisfies `wanted`. Returns the tasks and the elapsed time.
@@ -83,10 +78,10 @@ impl Machine {
         limit: Duration,
         wanted: impl Fn(&[TaskRow]) -> bool,
     ) -> Result<(Vec<TaskRow>, Duration)> {
-        let probe = || match self.tasks() {
-            Ok(rows) if wanted(&rows) => Ok(rows),
-            Ok(rows) => Err(table(&rows)),
-            Err(error) => Err(error.to_string()),
+        let probe = || {
+            let rows = self.poll::<Tasks>("/v1/tasks")?.tasks;
+            let rows = without_stale(rows, &self.poll::<Machines>("/v1/machines")?.machines);
+            if wanted(&rows) { Ok(rows) } else { Err(table(&rows)) }
         };
         until(&format!("{what}, seen by {}", self.name()), limit, paced(probe))
     }
@@ -159,6 +154,13 @@ impl Machine {
             status => Err(LabError::Unreadable { what, error: format!("status {status}"), said: response.body }),
         }
     }
+}
+
+/// Leaves out the tasks of the machines that are marked down.
+fn without_stale(mut rows: Vec<TaskRow>, machines: &[MachineRow]) -> Vec<TaskRow> {
+    let is_down = |name: &str| machines.iter().any(|machine| machine.name == name && machine.state == "down");
+    rows.retain(|row| !row.machine.as_deref().is_some_and(is_down));
+    rows
 }
 
 /// Formats tasks for an error message.

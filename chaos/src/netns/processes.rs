@@ -20,36 +20,42 @@ pub(crate) fn netns_path(name: &str) -> PathBuf {
 /// Lists the processes of the machine with the network namespace `name`. These are the processes in that namespace or
 /// in the machine's UTS namespace, and their descendants. Tasks have their own network namespaces.
 pub(crate) fn within(name: &str) -> Vec<i32> {
-    MachineNamespaces::of(name).processes()
+    MachineNamespaces::of(&[name]).processes()
 }
 
-/// The namespaces that identify a machine's processes.
+/// The namespaces that identify the processes of some machines. One pass over `/proc` serves all of them.
 struct MachineNamespaces {
-    network: Option<PathBuf>,
+    networks: Vec<PathBuf>,
     /// The UTS namespaces seen so far. The open file keeps the kernel from reusing a namespace's number for another
     /// lab.
     hosts: BTreeMap<PathBuf, File>,
 }
 
 impl MachineNamespaces {
-    fn of(name: &str) -> Self {
-        let network = std::fs::metadata(netns_path(name)).ok();
-        Self { network: network.map(|file| format!("net:[{}]", file.ino()).into()), hosts: BTreeMap::new() }
+    fn of(names: &[impl AsRef<str>]) -> Self {
+        let files = names.iter().filter_map(|name| std::fs::metadata(netns_path(name.as_ref())).ok());
+        Self { networks: files.map(|file| format!("net:[{}]", file.ino()).into()).collect(), hosts: BTreeMap::new() }
     }
 
     fn processes(&mut self) -> Vec<i32> {
+        if self.networks.is_empty() {
+            return Vec::new();
+        }
         let link = |pid: i32, kind: &str| std::fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok();
         let all: Vec<(i32, Option<PathBuf>)> = pids().map(|pid| (pid, link(pid, "uts"))).collect();
         let ours = link(std::process::id() as i32, "uts");
         let mut found: BTreeSet<i32> = BTreeSet::new();
         for (pid, _) in &all {
-            if self.network.is_some() && link(*pid, "net") == self.network {
+            if link(*pid, "net").is_some_and(|network| self.networks.contains(&network)) {
                 found.insert(*pid);
                 self.hosts.extend(open_uts_namespace(*pid).filter(|(host, _)| Some(host) != ours.as_ref()));
             }
         }
         let of_host = |host: &Option<PathBuf>| host.as_ref().is_some_and(|host| self.hosts.contains_key(host));
         found.extend(all.iter().filter(|(_, host)| of_host(host)).map(|(pid, _)| *pid));
+        if found.is_empty() {
+            return Vec::new();
+        }
         let parents: Vec<(i32, i32)> = all.iter().filter_map(|(pid, _)| Some((*pid, parent(*pid)?))).collect();
         loop {
             let before = found.len();
@@ -85,9 +91,9 @@ pub(crate) fn signal_all(name: &str, signal: Signal) {
 /// Kills all processes of these machines, including any that are forked meanwhile.
 pub(crate) fn kill_all(names: &[String]) {
     let deadline = Instant::now() + KILL_TIMEOUT;
-    let mut machines: Vec<MachineNamespaces> = names.iter().map(|name| MachineNamespaces::of(name)).collect();
+    let mut machines = MachineNamespaces::of(names);
     loop {
-        let alive: Vec<i32> = machines.iter_mut().flat_map(MachineNamespaces::processes).collect();
+        let alive = machines.processes();
         if alive.is_empty() || Instant::now() > deadline {
             return;
         }
