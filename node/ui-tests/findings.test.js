@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
 
-import { TIMEOUT_MS, deploy, lab, open, rialto, test } from "./harness.js";
+import { TIMEOUT_MS, cheapenKeys, deploy, lab, open, rialto, test } from "./harness.js";
 
 const exec = (/** @type {string} */ script) => rialto(["exec", "diary.db.1", "--", "sh", "-c", script]);
 
@@ -23,6 +23,7 @@ secrets: {key: {file: diary.env}}`);
   await findings.getByText("backup_unproven").waitFor();
   await page.getByRole("button", { name: "Back up" }).click();
   await page.getByRole("dialog", { name: "Backed up diary" }).getByRole("button", { name: "Close" }).click();
+  await cheapenKeys("word");
 });
 
 test("the menu and the names of volumes fit a laptop's screen", async (t) => {

@@ -74,9 +74,19 @@ export async function until(check) {
 }
 
 /** @param {"kill-peer" | "start-peer" | "power-off"} action @param {MachineName} machine */
-export async function fault(action, machine) {
+export function fault(action, machine) {
+  return askLab(`${action} ${machine}`);
+}
+
+/** Makes the repositories in the lab's directory `backups` quick to open. @param {string} password */
+export function cheapenKeys(password) {
+  return askLab(`cheapen-keys ${password}`);
+}
+
+/** @param {string} line */
+async function askLab(line) {
   const socket = connect(lab.faults);
-  socket.write(`${action} ${machine}\n`);
+  socket.write(`${line}\n`);
   await once(socket, "data");
   socket.destroy();
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
 
 use anyhow::ensure;
 use rialto_chaos::netns::{Binaries, Lab, Machine, REPLICAS, WEB, can_build, can_mirror};
@@ -71,12 +72,17 @@ fn make_panic(lab: &Lab, mut waiting: BTreeSet<Name>) {
         ensure!(waiting.is_empty(), "no machine runs {waiting:?}");
         Ok(())
     };
-    retry("each worker of the table", inject).unwrap();
+    retry_slowly("each worker of the table", inject).unwrap();
     for machine in &lab.machines()[..=OUTSIDE] {
         let own = injected.iter().filter(|(at, _)| at.name() == machine.name());
         let names: Vec<Name> = own.map(|(_, name)| *name).collect();
-        retry(&format!("the workers of {}", machine.name()), || have_recovered(machine, &names)).unwrap();
+        retry_slowly(&format!("the workers of {}", machine.name()), || have_recovered(machine, &names)).unwrap();
     }
+}
+
+/// Like [`retry`], for attempts that start the CLI. They would otherwise keep a core busy while the workers wait.
+fn retry_slowly(goal: &str, mut attempt: impl FnMut() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    retry(goal, || attempt().inspect_err(|_| std::thread::sleep(Duration::from_millis(500))))
 }
 
 fn have_recovered(machine: &Machine, names: &[Name]) -> anyhow::Result<()> {
@@ -132,5 +138,5 @@ fn check_new_work(lab: &Lab) {
         ensure!(tasks.contains("its namespace exceeded its disk limit"), "{tasks}");
         Ok(())
     };
-    retry("the stop at the disk limit", is_stopped).unwrap();
+    retry_slowly("the stop at the disk limit", is_stopped).unwrap();
 }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use rialto_chaos::netns::{Machine, run_within, until};
+use rialto_chaos::netns::{Machine, run_within};
 use rialto_protocol::api::{AppEvent, ClusterUsage, History};
 use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use serde_json::Value;
 
+use crate::polling::eventually;
 use crate::{TIMEOUT, app_file, cluster_of, exactly, live};
 
 /// The timeout for a change of size, which follows several measurements.
@@ -49,7 +50,7 @@ fn a_service_grows_under_load_and_shrinks_without_it() {
         let is_right = shop.allocated.get(CPU_MILLIS) == 100 && shop.share > 0.0 && idle.used.0.is_empty();
         if is_used && is_right && usage.unanswered.is_empty() { Ok(()) } else { Err(format!("{usage:?}")) }
     };
-    until("the use of both tasks", RESIZE, is_measured).unwrap();
+    eventually("the use of both tasks", RESIZE, is_measured).unwrap();
     let own = usage_of(one, "idle").namespaces;
     assert!(own.len() == 1 && own[0].guaranteed.get(CPU_MILLIS) == 500, "{own:?}");
     let metrics = one.metrics().unwrap();

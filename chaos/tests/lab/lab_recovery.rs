@@ -11,9 +11,11 @@ use serde_json::{Value, json};
 
 use crate::lab_examples_guestbook::{curl, deploy_guestbook, prepare_guestbook};
 use crate::lab_volume_backups::servers::Servers;
+use crate::restic_keys::cheapen_keys;
 use crate::{TIMEOUT, app_file, exactly, live, require_lab, wait_for_output};
 
 pub const PASSPHRASE: &str = "correct horse";
+const VOLUME_PASSWORD: &str = "of the volumes";
 /// restic derives a key in each of its runs, and a backup has several.
 const BACKING_UP: Duration = Duration::from_secs(300);
 
@@ -28,7 +30,7 @@ fn cluster_with_target(peers: usize) -> Option<(Lab, String)> {
     (0..peers).for_each(|at| lab.machine_mut(at).set_flags(&["--allow", &format!("bind={target}/*")]));
     lab.found_with(peers).unwrap();
     let keys = lab.folder().join("keys.env");
-    fs::write(&keys, "RESTIC_PASSWORD=of the volumes\n").unwrap();
+    fs::write(&keys, format!("RESTIC_PASSWORD={VOLUME_PASSWORD}\n")).unwrap();
     lab.machine(0).done(&["secret", "set", "keys", &keys.to_string_lossy()]).unwrap();
     Some((lab, target))
 }
@@ -106,8 +108,10 @@ fn bytes_in(dir: &Path) -> u64 {
 fn one_command_brings_back_the_apps_images_and_volumes_of_a_lost_cluster() {
     let Some((mut lab, target)) = cluster_with_target(2) else { return };
     deploy_book(&lab, &target, 1);
+    cheapen_keys(&lab, &target, VOLUME_PASSWORD);
     let enabled = slowly(lab.machine(1), PASSPHRASE, &["backups", "enable", &target]).ok().unwrap();
     assert!(enabled.stderr.contains("keep the passphrase"), "{enabled:?}");
+    cheapen_keys(&lab, format!("{target}/_cluster"), PASSPHRASE);
     wait_for_output("the age", lab.machine(0), &["status"], |status| {
         status.stdout.contains(&format!("old, to {target}"))
     });
@@ -202,8 +206,10 @@ fn backups_outlive_their_machine_and_a_recovery_outlives_its_faults() {
 fn a_trial_restore_of_an_earlier_backup_has_the_data_of_that_time_and_keeps_its_backups_apart() {
     let Some((mut lab, target)) = cluster_with_target(1) else { return };
     deploy_book(&lab, &target, 0);
+    cheapen_keys(&lab, &target, VOLUME_PASSWORD);
     let rialto = |machine: &Machine, line: &str| slowly(machine, PASSPHRASE, &line.split(' ').collect::<Vec<_>>());
     rialto(lab.machine(0), &format!("backups enable {target}")).ok().unwrap();
+    cheapen_keys(&lab, format!("{target}/_cluster"), PASSPHRASE);
     let earlier = state(lab.machine(0)).last.unwrap().id;
     exec(lab.machine(0), "book.db.1", "echo later > /srv/entries");
     rialto(lab.machine(0), "volume backup book/data --now").ok().unwrap();

@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use rialto_chaos::netns::{Lab, until};
+use rialto_chaos::netns::Lab;
 use rialto_protocol::api::Advice;
 use rialto_protocol::model::resources::MEMORY_BYTES;
 
+use crate::polling::eventually;
 use crate::{app_file, cluster_of};
 
 /// The timeout for a first recommendation, which follows several measurements.
@@ -32,8 +33,8 @@ fn advice_follows_real_use_survives_a_restart_and_applies_as_a_patch() {
         let mut advice: Advice = lab.machine(at).json(&["advise", "shop"]).map_err(|error| error.to_string())?;
         advice.services.pop().filter(|row| row.used.get(MEMORY_BYTES) >= 24 * MIB).ok_or("no measurement".to_string())
     };
-    until("a recommendation", MEASURED, || advised(&lab, 0)).unwrap();
-    let (row, _) = until("the same at the other peer", MEASURED, || advised(&lab, 1)).unwrap();
+    eventually("a recommendation", MEASURED, || advised(&lab, 0)).unwrap();
+    let (row, _) = eventually("the same at the other peer", MEASURED, || advised(&lab, 1)).unwrap();
     assert_eq!((row.reserved.get(MEMORY_BYTES), row.provisional), (200 * MIB, true));
     assert!((row.used.get(MEMORY_BYTES) + 1..100 * MIB).contains(&row.recommended.get(MEMORY_BYTES)), "{row:?}");
 
@@ -42,7 +43,7 @@ fn advice_follows_real_use_survives_a_restart_and_applies_as_a_patch() {
     (0..2).for_each(|at| lab.machine_mut(at).kill_peer());
     lab.machine_mut(0).start(&[]).unwrap();
     lab.machine_mut(1).start(&[]).unwrap();
-    let (kept, _) = until("the recommendation after a restart", MEASURED, || advised(&lab, 0)).unwrap();
+    let (kept, _) = eventually("the recommendation after a restart", MEASURED, || advised(&lab, 0)).unwrap();
 
     let patch = Path::new(&file).with_file_name("sizes.yaml").to_string_lossy().into_owned();
     std::fs::write(&patch, lab.machine(0).done(&["advise", "--patch"]).unwrap().stdout).unwrap();

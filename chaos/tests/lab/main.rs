@@ -127,9 +127,11 @@ mod lab_volume_moves;
 mod lab_volume_presence;
 mod lab_volumes;
 mod lab_workload_identity;
+mod polling;
 mod readme;
 mod registry;
 mod replicas;
+mod restic_keys;
 mod scripted_faults;
 mod slow;
 mod word_count;
@@ -166,7 +168,20 @@ pub fn tool(name: &str) -> Option<PathBuf> {
 
 /// Returns whether this host can run a lab. Reports a skip if it cannot.
 pub fn require_lab() -> bool {
-    can_build().map_err(rialto_test_support::skip).is_ok()
+    // The check builds a lab, and nextest starts a process for each test. One success therefore counts for a whole run.
+    let run = std::env::var("NEXTEST_RUN_ID").ok();
+    let checked = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("lab-checked-in-run");
+    if run.is_some() && std::fs::read_to_string(&checked).ok() == run {
+        return true;
+    }
+    if can_build().map_err(rialto_test_support::skip).is_err() {
+        return false;
+    }
+    if let Some(run) = run {
+        // Without the file, the next test only repeats the check.
+        std::fs::write(checked, run).ok();
+    }
+    true
 }
 
 /// `count` machines without peers.
@@ -240,7 +255,7 @@ pub fn wait_for_output(what: &str, machine: &Machine, arguments: &[&str], is_exp
         Ok(output) if is_expected(&output) => Ok(()),
         other => Err(format!("{other:?}")),
     };
-    until(what, 2 * TIMEOUT, probe).unwrap();
+    polling::eventually(what, 2 * TIMEOUT, probe).unwrap();
 }
 
 /// The app's tasks that are running or may still start.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use rialto_chaos::netns::Lab;
 
 use crate::TIMEOUT;
+use crate::restic_keys::cheapen_keys;
 
 /// Runs `tests` against a cluster of three, for at most `limit`. Returns whether they pass.
 pub fn run_with_faults(lab: &mut Lab, tests: &mut Command, socket: &Path, limit: Duration) -> bool {
@@ -30,20 +31,21 @@ pub fn run_with_faults(lab: &mut Lab, tests: &mut Command, socket: &Path, limit:
     tests.wait().unwrap().success()
 }
 
-/// Injects the fault that a test requests, as a line `ACTION MACHINE`.
+/// Injects the fault that a test requests, as a line `ACTION MACHINE`. The line `cheapen-keys PASSWORD` applies
+/// [`cheapen_keys`] to the lab's directory `backups`.
 fn inject(lab: &mut Lab, mut request: UnixStream) {
     let mut line = String::new();
     BufReader::new(&request).read_line(&mut line).unwrap();
-    let (action, name) = line.trim().split_once(' ').unwrap();
-    let index = lab.index_of(name).unwrap();
-    match action {
-        "kill-peer" => lab.machine_mut(index).kill_peer(),
-        "start-peer" => {
+    let (action, argument) = line.trim().split_once(' ').unwrap();
+    match (action, lab.index_of(argument)) {
+        ("kill-peer", Some(index)) => lab.machine_mut(index).kill_peer(),
+        ("start-peer", Some(index)) => {
             lab.machine_mut(index).start(&[]).unwrap();
             lab.machine(index).sees(3, TIMEOUT).unwrap();
         }
-        "power-off" => lab.die(index).unwrap(),
-        other => panic!("unknown action {other}"),
+        ("power-off", Some(index)) => lab.die(index).unwrap(),
+        ("cheapen-keys", _) => cheapen_keys(lab, lab.folder().join("backups"), argument),
+        _ => panic!("unknown request {line}"),
     }
     request.write_all(b"done\n").unwrap();
 }

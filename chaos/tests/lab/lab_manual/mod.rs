@@ -16,6 +16,8 @@ use reader::{PATIENCE, Reader};
 use rialto_chaos::netns::{example, until};
 use rialto_protocol::api::{Envelope, Locks, MIRROR_HEALTHY, MirrorStatus};
 
+use crate::restic_keys::cheapen_keys;
+
 const TUTORIAL: &str = "start/tutorial.md";
 const MIRROR: &str = "notes/data";
 /// The notes that the tutorial adds.
@@ -90,9 +92,14 @@ fn follow_tutorial(reader: &mut Reader, page: &mut Page) {
     let first = primary_once_safe(reader);
     assert_eq!(reader.follow(page, "5."), NOTES);
     assert_ne!(primary_once_safe(reader), first);
-    for step in ["6.", "7.", "8.", "9."] {
+    for step in ["6.", "7.", "8."] {
         reader.follow(page, step);
     }
+    let target = reader.lab.folder().join("srv/rialto");
+    let password = reader.run("sed -n s/^RESTIC_PASSWORD=//p ~/notes/backup.env");
+    cheapen_keys(&reader.lab, target.join("default"), password.trim());
+    cheapen_keys(&reader.lab, target.join("_cluster"), reader.run("cat ~/notes/passphrase").trim());
+    reader.follow(page, "9.");
     let receiver = &reader.outside.receiver;
     let has_both = || !receiver.messages().is_empty() && receiver.gets("/ping") > 0;
     until("a message and a heartbeat", PATIENCE, || has_both().then_some(()).ok_or_else(String::new)).unwrap();

@@ -8,6 +8,7 @@ use rialto_chaos::netns::{Lab, Output, can_mirror, run_within, until};
 use super::repositories::{PATIENCE, assert_fails, files_in};
 use super::{PASSWORD, machines, set_secret};
 use crate::app_file;
+use crate::restic_keys::cheapen_keys;
 
 /// The task writes each number to `data` and then to `files`. At any moment, they differ by at most one.
 const APP: &str = "services:
@@ -90,6 +91,7 @@ impl Cluster {
 fn restore_and_undo(cluster: &Cluster, options: &str) -> String {
     cluster.deploy_version("1", options);
     let id = cluster.rialto("app backup shop").ok().unwrap().stdout.trim().to_owned();
+    cheapen_keys(&cluster.lab, &cluster.target, PASSWORD);
     cluster.deploy_version("2", options);
     assert!(cluster.rialto("app backups shop").ok().unwrap().stdout.contains(&id));
     cluster.rialto("app restore shop --dry-run").ok().unwrap();

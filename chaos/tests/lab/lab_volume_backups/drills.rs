@@ -5,9 +5,12 @@ use std::process::Stdio;
 use rialto_chaos::netns::until;
 use rialto_protocol::api::{DrillStatus, TypedStatus};
 
+use super::PASSWORD;
 use super::apps::Cluster;
 use super::databases::postgresql;
 use super::repositories::{PATIENCE, assert_fails};
+use crate::polling::eventually;
+use crate::restic_keys::cheapen_keys;
 
 /// The service `web` is healthy only if it has its data and reaches `db`.
 const APP: &str = "services:
@@ -68,7 +71,7 @@ fn inventory(cluster: &Cluster) -> Vec<String> {
 
 fn wait_for_inventory(cluster: &Cluster, expected: &[String]) {
     let probe = || Some(inventory(cluster)).filter(|found| found != expected).map_or(Ok(()), |f| Err(format!("{f:?}")));
-    until(&format!("only {expected:?}"), PATIENCE, probe).unwrap();
+    eventually(&format!("only {expected:?}"), PATIENCE, probe).unwrap();
 }
 
 fn wait_for_status(cluster: &Cluster, is_expected: impl Fn(&DrillStatus) -> bool) {
@@ -85,6 +88,7 @@ fn a_drill_runs_an_isolated_copy_and_removes_it() {
     cluster.deploy(&APP.replace("DRILL", ""));
     cluster.exec("shop.db", "echo saved >/data/order");
     cluster.rialto("volume backup shop/data --now").ok().unwrap();
+    cheapen_keys(&cluster.lab, &cluster.target, PASSWORD);
     cluster.exec("shop.db", "echo live >/data/order");
     let before = inventory(&cluster);
 

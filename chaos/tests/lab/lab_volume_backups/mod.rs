@@ -16,6 +16,7 @@ use std::process::Command;
 use rialto_chaos::netns::{Lab, Machine, Output, run, run_within};
 use rialto_protocol::api::{VolumeBackupRow, VolumeRow};
 
+use crate::restic_keys::cheapen_keys;
 use crate::{TIMEOUT, in_namespace, require_lab, wait_for_output};
 
 const PASSWORD: &str = "correct horse battery";
@@ -93,6 +94,7 @@ fn a_volume_is_backed_up_by_default_and_restored_after_the_loss_of_its_machine()
     });
     first.done(&["namespace", "set", "team", "--allow", &format!("bind={to}/team/*")]).unwrap();
     back_up_until(first, "team", "media", |output| output.code == 0);
+    cheapen_keys(&lab, &target, PASSWORD);
     wait_for_output("the age", first, &["status"], |out| {
         out.stdout.contains("s old") && !out.stdout.contains("failed")
     });

@@ -8,6 +8,8 @@ use rialto_chaos::netns::{Lab, Machine, Output, run, run_within, until};
 use rialto_protocol::api::{TypedStatus, VolumeBackupRow};
 
 use super::{PASSWORD, machines, set_secret};
+use crate::polling::eventually;
+use crate::restic_keys::cheapen_keys;
 use crate::{app_file, tool};
 
 /// An old restic repeats a failing read for a minute.
@@ -102,6 +104,7 @@ fn the_first_backup_runs_by_itself_and_only_the_schedule_deletes_backups() {
         status.volume_backups.first().and_then(|backup| backup.checked_at.clone()).ok_or(format!("{status:?}"))
     };
     until("a checked backup", PATIENCE, checked).unwrap();
+    cheapen_keys(&shop.lab, &shop.target, PASSWORD);
     shop.exec("echo good >/data/file; mkdir /data/old; touch -d 2001-01-01 /data/old");
     let requested = shop.back_up();
     let [first, second] = &shop.backups()[..] else { panic!("a requested backup has deleted one") };
@@ -110,7 +113,7 @@ fn the_first_backup_runs_by_itself_and_only_the_schedule_deletes_backups() {
     shop.exec("echo later >/data/file; touch /data/old");
     shop.deploy("shop", "*/10 * * * * *");
     let pruned = || Some(shop.backups()).filter(|ids| !ids.contains(first)).ok_or("it remains".to_string());
-    assert!(until("the deletion of the first backup", PATIENCE, pruned).unwrap().0.contains(&requested));
+    assert!(eventually("the deletion of the first backup", PATIENCE, pruned).unwrap().0.contains(&requested));
     shop.deploy("shop", NEVER);
 
     // The restore names the command that undoes it.
