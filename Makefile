@@ -4,8 +4,10 @@
 # make dist         the files of a release in target/dist: package, archive, CLI alone, wheel and checksums (ARCH too)
 # make demo         three machines in network namespaces, an app, a machine failure and the replacement (KEEP=1 keeps them)
 #
-# make check        the inner loop: format, lint, unit tests and the simulator's first seeds
-# make test         everything that a change must pass; CI runs this
+# make try TEST=NAME  the quickest way to try an edit: the lab tests with NAME in their name, with an unoptimised brain
+# make check        format, clippy, unit tests and the simulator's first seeds
+# make test         build and run all tests that a change must pass (WITH=lint runs the static checks beside them, as CI does)
+# make lint         the static checks that a change must pass
 # make verify       the release check, in parts; a second run resumes (PARTS="NAME...", AGAIN=1, STATUS=1 for only the table)
 # make soak         random seeds, faults and fuzzing in turn (MINUTES, PARTS, FIRST_SEED)
 #
@@ -50,7 +52,7 @@ setup-arch = $(if $(filter $(NATIVE_ARCH),$(ARCH)),setup-build,setup-cross)
 
 .PHONY: build install demo check test lab examples upgrade guest fuzz faults model soak bench bench-locks openb yardstick size
 .PHONY: deb dist guest-hosts guest-volumes macos package-test foreign-package-test verify setup setup-build setup-cross
-.PHONY: setup-demo clean
+.PHONY: lint try setup-demo clean
 
 build: setup-build
 	cargo build --release -p rialto-node
@@ -85,11 +87,22 @@ demo: setup-demo
 	$(call link-cli,$(TARGET_DIR)/demo)
 	$(TARGET_DIR)/demo/demo $(if $(KEEP),--keep)
 
+try: setup
+	@test -n '$(TEST)' || { echo 'name the lab tests, as in: make try TEST=lab_run::' >&2; exit 2; }
+	scripts/nextest quick --test lab '$(TEST)'
+
 check: setup
-	scripts/test format lint fast-unit seeds
+	scripts/test format shell clippy fast-unit seeds
+
+# Incremental state and several codegen units speed up a rebuild. They slow down a build from nothing, and take about 10 GB.
+test lint: export CARGO_INCREMENTAL = 0
+test lint: export CARGO_PROFILE_DEV_CODEGEN_UNITS = 1
 
 test: setup
-	scripts/test
+	scripts/test test $(WITH)
+
+lint: setup
+	scripts/test lint
 
 lab: setup
 	scripts/test lab

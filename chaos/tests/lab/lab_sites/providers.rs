@@ -71,8 +71,9 @@ fn rented(provider: Provider, prepare: impl FnOnce(&Lab)) -> Option<Lab> {
     Some(lab)
 }
 
+// Rented servers share their load only if they measure a round trip of at most 5 ms, so these three tests are timed.
 #[test]
-fn servers_at_hetzner_share_load_over_their_private_network() {
+fn timed_servers_at_hetzner_share_load_over_their_private_network() {
     let Some(lab) = rented(Provider::Hetzner, |_| {}) else { return };
     for (from, to) in [(0, 1), (2, 0), (1, 2)] {
         let address = format!("{}:7400", lab.datacentre().private_address(to));
@@ -81,7 +82,7 @@ fn servers_at_hetzner_share_load_over_their_private_network() {
 }
 
 #[test]
-fn servers_at_google_take_a_range_outside_of_their_network() {
+fn timed_servers_at_google_take_a_range_outside_of_their_network() {
     let Some(mut lab) = rented(Provider::Google, |_| {}) else { return };
     let addresses =
         |lab: &Lab| Vec::from_iter(lab.machine(2).ps().unwrap().into_iter().map(|task| task.address.unwrap()));
@@ -95,7 +96,7 @@ fn servers_at_google_take_a_range_outside_of_their_network() {
 }
 
 #[test]
-fn servers_at_aws_move_to_the_tunnel_if_their_security_group_drops_vxlan() {
+fn timed_servers_at_aws_move_to_the_tunnel_if_their_security_group_drops_vxlan() {
     let Some(lab) = rented(Provider::Aws, |lab| lab.datacentre().filter("udp dport 4789").unwrap()) else { return };
     // These two share a subnet.
     wait_for_path(lab.machine(0), "m2", &json!({"state": "ok", "encrypted": true, "site": "default"}));
