@@ -36,6 +36,8 @@ fn builder_image(lab: &Lab, buildah: &Path) -> PathBuf {
     }
     install(Path::new("/usr/bin/flock"), &root);
     install(buildah, &root);
+    fs::create_dir(root.join("etc")).unwrap();
+    fs::write(root.join("etc/passwd"), "root:x:0:0::/:/bin/sh\n").unwrap();
 
     let layout = registry::image(lab, "builder", &[]);
     let layer = lab.folder().join("builder.tar").display().to_string();
