@@ -20,7 +20,7 @@ use super::download::{Download, Endless, Progress};
 use super::headers;
 use super::hints::Hints;
 use super::pool::{Connection, Failure, Reuse};
-use super::private::{Owner, signs_in_connection};
+use super::private::{self, Owner, signs_in_connection};
 use super::response::{Content, Record, Refusal};
 use super::routes::Route;
 use super::stats::Open;
@@ -221,15 +221,7 @@ fn deliver(
     open: Open,
 ) -> Result<Response<Content>, Refusal> {
     let (mut head, body) = response.into_parts();
-
-    // A challenge may begin a sign-in. It names no user yet, so an HTTP/2 connection, which others are using, stays shared.
-    if head.status == StatusCode::UNAUTHORIZED
-        && !connection.is_h2()
-        && signs_in_connection(&head.headers, header::WWW_AUTHENTICATE)
-    {
-        connection.owner = Some(Owner::new(&record.client, outbound.origin));
-    }
-
+    private::observe(&head, &mut connection, &record.client, outbound.origin);
     let backend = &connection.backend;
     backend.task.answered();
     let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING);

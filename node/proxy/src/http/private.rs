@@ -10,10 +10,12 @@ use std::net::IpAddr;
 use std::rc::{Rc, Weak};
 use std::sync::atomic::Ordering::Relaxed;
 
-use hyper::HeaderMap;
-use hyper::header::HeaderName;
+use hyper::header::{self, HeaderName};
+use hyper::http::response::Parts;
+use hyper::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 
+use super::backend::Backend;
 use super::client::Client;
 use super::forward::Outbound;
 use super::headers;
@@ -26,7 +28,32 @@ const SCHEMES: [&str; 3] = ["ntlm", "nego", "kerberos"];
 
 /// Whether `Authorization` or `WWW-Authenticate` names a scheme that signs in the connection.
 pub(super) fn signs_in_connection(headers: &HeaderMap, name: HeaderName) -> bool {
-    headers::elements(headers, name).any(|element| SCHEMES.iter().any(|scheme| headers::starts_with(element, scheme)))
+    headers::elements(headers, name).any(is_scheme)
+}
+
+fn is_scheme(element: &[u8]) -> bool {
+    SCHEMES.iter().any(|scheme| headers::starts_with(element, scheme))
+}
+
+/// Decides, from a response's head, who may use its connection next.
+pub(super) fn observe(head: &Parts, connection: &mut Connection, client: &Rc<Client>, origin: IpAddr) {
+    let is_challenge =
+        head.status == StatusCode::UNAUTHORIZED && signs_in_connection(&head.headers, header::WWW_AUTHENTICATE);
+
+    // A challenge may begin a sign-in. It names no user yet, so an HTTP/2 connection, which others are using, stays shared.
+    if is_challenge && !connection.is_h2() {
+        connection.owner = Some(Owner::new(client, origin));
+    }
+
+    // Behind a proxy, two users can have the same connection and the same address. Their connection to the task therefore
+    // stays open only in the middle of a sign-in, when the challenge has a token, and each request signs in again.
+    if let Some(owner) = &mut connection.owner
+        && client.worker.proxy.trusts(client.address)
+    {
+        let has_token = |element: &[u8]| is_scheme(element) && element.contains(&b' ');
+        let is_unfinished = is_challenge && headers::elements(&head.headers, header::WWW_AUTHENTICATE).any(has_token);
+        owner.must_close = !is_unfinished;
+    }
 }
 
 /// The only client that may use a connection.
@@ -34,12 +61,13 @@ pub(super) struct Owner {
     client: Weak<Client>,
     /// A trusted proxy sends the requests of many users over one connection.
     origin: IpAddr,
+    must_close: bool,
 }
 
 impl Owner {
     pub fn new(client: &Rc<Client>, origin: IpAddr) -> Self {
         client.owns_connections.set(true);
-        Self { client: Rc::downgrade(client), origin }
+        Self { client: Rc::downgrade(client), origin, must_close: false }
     }
 
     fn is(&self, client: &Rc<Client>, origin: IpAddr) -> bool {
@@ -63,15 +91,19 @@ impl PrivatePool {
             return None;
         }
 
+        // A sticky route's cookie outranks a sign-in, which the client can repeat.
+        let backends = &outbound.route.backends.all;
+        let is_named = |backend: &Backend| backend.ticket.is_some() && backend.ticket == outbound.ticket;
+        let is_sticky = backends.iter().any(|backend| is_named(backend) && backend.task.fault().is_none());
+
         let mut idle = self.0.borrow_mut();
         let (index, backend) = idle.iter().enumerate().rev().find_map(|(index, (connection, _))| {
             let is_own = connection.owner.as_ref().is_some_and(|owner| owner.is(client, outbound.origin));
             if !is_own || connection.is_h2() != outbound.is_h2 {
                 return None;
             }
-            let backends = &outbound.route.backends.all;
             let backend = backends.iter().find(|backend| backend.task.id == connection.backend.task.id)?;
-            Some((index, backend.clone()))
+            (!is_sticky || is_named(backend)).then(|| (index, backend.clone()))
         })?;
         let (mut connection, since) = idle.remove(index)?;
         if backend.task.fault().is_some() || !connection.is_ready() {
@@ -85,7 +117,7 @@ impl PrivatePool {
 
     /// Takes back a connection whose response has ended.
     pub fn release(&self, mut connection: Connection) {
-        if !connection.is_ready() {
+        if connection.owner.as_ref().is_some_and(|owner| owner.must_close) || !connection.is_ready() {
             return;
         }
 

@@ -74,15 +74,47 @@ async fn a_client_stays_signed_in_among_several_tasks_until_it_leaves() {
 
 #[tokio::test(flavor = "local")]
 async fn users_behind_a_trusted_proxy_do_not_share_a_sign_in() {
+    let task = Manual::new();
     let front = Front::new([]);
-    let routes = vec![route("a.test", &[intranet(false).0])];
+    let routes = vec![route("a.test", &[task.1])];
     front.proxy.set_table(&Table { routes, trusted_proxies: vec!["127.0.0.1".into()], ..Table::default() });
+    let from_office = |headers: &str| get_with("a.test", &format!("X-Forwarded-For: 192.0.2.1\r\n{headers}"));
 
-    let mut balancer = Peer::connect(front.address).await;
-    let ada = "X-Forwarded-For: 192.0.2.1\r\n";
-    assert_eq!(balancer.ask(get_with("a.test", &format!("{ada}Authorization: NTLM ada\r\n"))).await.body, "ada");
-    assert_eq!(balancer.ask(get_with("a.test", "X-Forwarded-For: 192.0.2.2\r\n")).await.body, "nobody");
-    assert_eq!(balancer.ask(get_with("a.test", ada)).await.body, "ada");
+    // A task may also refuse a page to a user whom it has signed in.
+    for last in [OK, "HTTP/1.1 401 No\r\nWWW-Authenticate: NTLM\r\nContent-Length: 0\r\n\r\n"] {
+        let mut balancer = front.send(from_office("Authorization: NTLM first\r\n")).await;
+        let (mut connection, _) = task.request().await;
+        connection.write("HTTP/1.1 401 Who\r\nWWW-Authenticate: NTLM second\r\nContent-Length: 0\r\n\r\n").await;
+        assert_eq!(balancer.read().await.status(), 401);
+
+        balancer.write(from_office("Authorization: NTLM third\r\n")).await;
+        assert_eq!(connection.read().await.header("authorization"), Some("NTLM third"));
+        connection.write(last).await;
+        balancer.read().await;
+
+        // The next request may be a colleague's.
+        assert_eq!(connection.rest().await, "");
+    }
+}
+
+#[tokio::test(flavor = "local")]
+async fn a_sticky_cookie_outranks_a_signed_in_connection() {
+    let mut rules = Route { sticky: true, ..route("a.test", &[echo("one"), echo("two")]) };
+    for (index, backend) in rules.backends.iter_mut().enumerate() {
+        backend.task = format!("web.{index}");
+    }
+    let front = Front::new([rules]);
+    let mut ada = front.send(get_with("a.test", "Authorization: NTLM ada\r\n")).await;
+    let signed_in = ada.read().await;
+
+    let elsewhere = loop {
+        let reply = front.ask(get("a.test")).await;
+        if reply.backend() != signed_in.backend() {
+            break reply;
+        }
+    };
+    let cookie = elsewhere.header("set-cookie").unwrap().split(';').next().unwrap();
+    assert_eq!(ada.ask(get_with("a.test", &format!("Cookie: {cookie}\r\n"))).await.backend(), elsewhere.backend());
 }
 
 #[tokio::test(flavor = "local")]
