@@ -19,6 +19,8 @@ from runner import ROOT, TARGET
 
 # The second entry serves a branch with another lock file.
 ENTRIES_MAX = 2
+# The directory may hold the caches of other programs. Only names with this prefix are ever deleted.
+PREFIX = "rialto-dependencies-"
 
 
 def key(root: Path) -> str:
@@ -27,8 +29,9 @@ def key(root: Path) -> str:
     compilers = [subprocess.check_output(command) for command in (["rustc", "-vV"], ["cc", "--version"])]
     prefixes = ("CARGO_PROFILE_", "CARGO_INCREMENTAL", "RUSTFLAGS", "CFLAGS")
     variables = sorted(item for item in os.environ.items() if item[0].startswith(prefixes))
+    exports = re.findall(r"export CARGO_.*", (root / "Makefile").read_text())
 
-    facts = [(root / "Cargo.lock").read_bytes(), profiles, compilers, variables]
+    facts = [(root / "Cargo.lock").read_bytes(), profiles, compilers, variables, exports]
     return hashlib.sha256(repr(facts).encode()).hexdigest()[:16]
 
 
@@ -60,25 +63,25 @@ def files_of_dependencies(root: Path, build: Path) -> list[str]:
 
 
 def save(root: Path, build: Path, cache: Path) -> str:
-    entry = cache / key(root)
+    entry = cache / (PREFIX + key(root))
     if entry.exists():
         return "already has these dependencies"
 
     # An entry gets its name only when it is complete. Cargo compares the files' times, so the copy keeps them.
     cache.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=cache) as scratch:
+    with tempfile.TemporaryDirectory(dir=cache, prefix=PREFIX) as scratch:
         partial = Path(scratch, "entry")
         partial.mkdir()
         subprocess.run(["cp", "-a", "--parents", *files_of_dependencies(root, build), partial], cwd=build, check=True)
         partial.rename(entry)
 
-    for old in sorted(cache.iterdir(), key=lambda path: path.stat().st_mtime)[:-ENTRIES_MAX]:
+    for old in sorted(cache.glob(f"{PREFIX}*"), key=lambda path: path.stat().st_mtime)[:-ENTRIES_MAX]:
         shutil.rmtree(old)
     return "saved the dependencies"
 
 
 def restore(root: Path, build: Path, cache: Path) -> str:
-    entry = cache / key(root)
+    entry = cache / (PREFIX + key(root))
     if build.exists():
         return "not used, because this checkout has a build"
     if not entry.exists():
@@ -99,4 +102,4 @@ if __name__ == "__main__":
     actions = {"save": save, "restore": restore}
     if len(sys.argv) != 3 or sys.argv[1] not in actions:
         sys.exit(__doc__)
-    print("dependency cache:", actions[sys.argv[1]](ROOT, TARGET / "debug", Path(sys.argv[2])))
+    print("dependency cache:", actions[sys.argv[1]](ROOT, TARGET / "debug", Path(sys.argv[2]).resolve()))

@@ -32,6 +32,7 @@ def listing(directory):
 @pytest.fixture
 def root(tmp_path):
     (tmp_path / "Cargo.lock").write_text(LOCK)
+    (tmp_path / "Makefile").write_text("")
     (tmp_path / "Cargo.toml").write_text("[profile.dev]\ndebug = false\n")
     for name in files("serde-json", "a") | files("rialto-node", "b") | files("prost-build", "c") | {"rialtod"}:
         path = tmp_path / "first" / name
@@ -48,16 +49,21 @@ def test_only_dependencies_come_back_and_they_keep_their_times(root):
     assert {(root / "second" / name).stat().st_mtime for name in files("serde-json", "a")} == {1000}
 
 
-@pytest.mark.parametrize(("name", "line"), [("Cargo.lock", 'version = "2"'), ("Cargo.toml", "opt-level = 1")])
+@pytest.mark.parametrize(
+    ("name", "line"),
+    [("Cargo.lock", 'version = "2"'), ("Cargo.toml", "opt-level = 1"), ("Makefile", "export CARGO_INCREMENTAL = 1")],
+)
 def test_another_lock_file_or_profile_gets_nothing(root, name, line):
     (root / name).write_text((root / name).read_text() + line)
     restore(root, root / "second", root / "cache")
     assert not (root / "second").exists()
 
 
-def test_the_cache_keeps_two_entries(root, monkeypatch):
+def test_the_cache_keeps_two_entries_and_deletes_nothing_else(root, monkeypatch):
+    (root / "cache/pip").mkdir()
     for level in "123":
         monkeypatch.setenv("CARGO_PROFILE_DEV_OPT_LEVEL", level)
         save(root, root / "first", root / "cache")
-    assert len(list((root / "cache").iterdir())) == 2
+    assert len(list((root / "cache").iterdir())) == 3
+    assert (root / "cache/pip").exists()
     assert restore(root, root / "second", root / "cache") == "restored the dependencies"
