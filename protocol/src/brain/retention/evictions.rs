@@ -44,12 +44,15 @@ impl Retention {
         let may_evict = !runs.is_empty()
             && (is_busy || has_floor)
             && env.require_protocol(PROTOCOL_SAFETY, "evicting finished single runs").is_ok();
+
         // A deployed app that was turned into a single run keeps its removal, which counts its generations.
         let (evicted, removed): (Vec<AppId>, Vec<AppId>) =
             runs.iter().cloned().partition(|app| may_evict && app.is_drawn());
+
         for batch in evicted.chunks(RUNS_PER_RECORD) {
             self.write_eviction(env, encode(&Eviction::of(batch)));
         }
+
         for app in removed {
             let change = ChangeId(env.cx.draw16());
             edits::edit_as_steward(env, &app, &Edit::Delete, change, Urgency::Ordinary);
@@ -71,21 +74,46 @@ impl Retention {
     /// Deletes this peer's eviction records that are no longer needed. Peers learn of collections in any order, so a
     /// record outlasts the changes and the tasks of its runs by some time.
     pub(in crate::brain) fn expire_evictions(&mut self, env: &mut Env) {
-        let (now, kept_ms) = (env.majority_now(), run_kept_ms(env));
-        let is_left = |app: &AppId| env.state.index().changes_of(app).next().is_some() || env.state.may_run(app);
+        let now = env.majority_now();
+        let kept_ms = run_kept_ms(env);
+        let has_remains = |app: &AppId| env.state.index().changes_of(app).next().is_some() || env.state.may_run(app);
         let own = env.state.ledger().owner(&env.cx.me()).into_iter().flat_map(|own| own.of_kind(Kind::EVICTION));
-        let (mut bare, mut expired) = (BTreeMap::new(), Vec::new());
-        for record in own.map(|one| &one.record).filter(|one| now.wall.abs_diff(one.stamp) >= kept_ms) {
+
+        let mut bare = BTreeMap::new();
+        let mut expired = Vec::new();
+        for record in own.map(|stored| &stored.record) {
+            // The record stays at least as long as a removal would, so that a retried request does not run again.
+            if now.wall.abs_diff(record.stamp) < kept_ms {
+                continue;
+            }
             let Some(value) = &record.value else { continue };
-            let is_bare = || !decode(value).map(Eviction::into_runs).unwrap_or_default().iter().any(is_left);
-            match self.evictions.bare.get(&record.key.id) {
-                Some(since) if now.ms < since + kept_ms => drop(bare.insert(record.key.id.clone(), *since)),
-                _ if !is_bare() => {}
-                Some(_) => expired.push(record.key.id.clone()),
-                None => drop(bare.insert(record.key.id.clone(), now.ms)),
+            let id = &record.key.id;
+
+            // A record that was found bare waits for other peers to learn of the collections.
+            let bare_since_ms = self.evictions.bare.get(id).copied();
+            if let Some(since_ms) = bare_since_ms
+                && now.ms < since_ms + kept_ms
+            {
+                bare.insert(id.clone(), since_ms);
+                continue;
+            }
+
+            // The record must outlast the changes and tasks of its runs. If any have returned, the wait starts over.
+            let runs = decode(value).map(Eviction::into_runs).unwrap_or_default();
+            if runs.iter().any(has_remains) {
+                continue;
+            }
+
+            if bare_since_ms.is_some() {
+                expired.push(id.clone());
+            } else {
+                bare.insert(id.clone(), now.ms);
             }
         }
         self.evictions.bare = bare;
-        expired.into_iter().for_each(|id| env.write_and_apply(Kind::EVICTION, &id, None, Urgency::Ordinary));
+
+        for id in expired {
+            env.write_and_apply(Kind::EVICTION, &id, None, Urgency::Ordinary);
+        }
     }
 }
