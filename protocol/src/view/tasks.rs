@@ -13,7 +13,7 @@ use crate::framework::Task;
 use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
-use crate::model::{ClaimState, Mode, Outcome};
+use crate::model::{ClaimState, Mode, Outcome, ServiceSpec};
 use crate::steward::array;
 use crate::view::{Reach, View};
 
@@ -87,95 +87,142 @@ impl<'a> Finished<'a> {
     }
 }
 
+/// The tasks that have been found for a listing.
+#[derive(Default)]
+struct Listing<'a> {
+    live: Vec<TaskRow>,
+    finished: Vec<Finished<'a>>,
+    /// The app, service and slot of each live claim.
+    claimed: BTreeSet<(AppId, String, String)>,
+    /// The claims that also have a recorded outcome.
+    outcomes: BTreeMap<ClaimId, &'a Outcome>,
+}
+
+/// Keeps only the finished tasks that are listed by default. They must be sorted with the newest first.
+fn keep_recent(finished: &mut Vec<Finished<'_>>, now: u64) {
+    let mut ordinary = 0;
+    let mut system = 0;
+    finished.retain(|task| {
+        let is_system = matches!(task, Finished::Claim(entry) if is_of_system_task(entry));
+        let count = if is_system { &mut system } else { &mut ordinary };
+        *count += 1;
+        *count <= FINISHED_SHOWN
+    });
+
+    finished.retain(|task| now.saturating_sub(task.ended_at(now)) < FINISHED_MS);
+}
+
 impl View<'_> {
     /// The rows of `rialto ps`: live tasks, pending slots and the last 100 finished tasks, sorted by task.
     pub fn tasks(&self, filter: &TaskFilter) -> Vec<TaskRow> {
         let filter = &self.expand_filter(filter);
-        let mut live = Vec::new();
-        let mut finished = Vec::new();
-        let mut shown: BTreeSet<(AppId, String, String)> = BTreeSet::new();
+
+        let mut listing = Listing::default();
+        self.list_claims(filter, &mut listing);
+        for (app, document) in self.living_of(filter.app.as_deref()) {
+            for (name, service) in &document.spec.services {
+                self.list_unclaimed_slots(filter, app, document, name, service, &mut listing);
+            }
+        }
+
+        let Listing { mut live, mut finished, outcomes, .. } = listing;
+        for (app, task) in self.unlisted_tasks(filter) {
+            if task.state.is_finished() {
+                finished.push(Finished::Framework(app, task));
+            } else {
+                live.push(self.unlisted_row(app, task));
+            }
+        }
+
+        let now = self.now.wall;
+        finished.order_by_cached_key(|task| (Reverse(task.ended_at(now)), task.task()));
+        if !filter.all {
+            keep_recent(&mut finished, now);
+        }
+
+        live.extend(finished.into_iter().map(|task| self.finished_row(task, &outcomes)));
+        live.order_by(|row, other| place(row).cmp(&place(other)));
+        live
+    }
+
+    /// Lists the claims that have ended, and the live claims of machines that are not down.
+    fn list_claims<'a>(&'a self, filter: &TaskFilter, listing: &mut Listing<'a>) {
         for entry in self.claims_of(filter.app.as_deref()) {
             let task = &entry.claim.task;
             if !filter.takes(&task.app.name, &task.service, &task.slot) {
                 continue;
             }
+
             if entry.claim.state.has_ended() {
-                finished.push(Finished::Claim(entry));
+                listing.finished.push(Finished::Claim(entry));
             } else if self.brain.members().state(&entry.owner) <= State::Suspect {
-                live.push(self.claim_row(entry));
-                shown.insert((task.app.clone(), task.service.clone(), task.slot.clone()));
+                listing.live.push(self.claim_row(entry));
+                listing.claimed.insert((task.app.clone(), task.service.clone(), task.slot.clone()));
             }
         }
-        // The claims that also have a recorded outcome.
-        let mut told: BTreeMap<ClaimId, &Outcome> = BTreeMap::new();
-        for (app, document) in self.living_of(filter.app.as_deref()) {
-            for (name, service) in &document.spec.services {
-                for slot in array::slots(None, if self.sleeps(app, name) { service.replicas } else { 0 }) {
-                    if filter.takes(&app.name, name, &slot)
-                        && !shown.contains(&(app.clone(), name.clone(), slot.clone()))
-                    {
-                        live.push(TaskRow { state: SLEEPING.into(), ..self.row(app, name, &slot) });
-                    }
-                }
-                let revision = revision_of(document, name, service);
-                let reasons = match self.waits_for_volume(app, service) {
-                    Some(volume) => vec![volume],
-                    None => self.reasons(app, name),
-                };
-                for slot in steward::shown_slots(&self.brain.env, app, document, name, service) {
-                    let key = (app.clone(), name.clone(), slot);
-                    if !filter.takes(&app.name, name, &key.2) || shown.contains(&key) {
-                        continue;
-                    }
-                    let outcome =
-                        document.outcome(name, &key.2).filter(|one| one.revision == revision || is_apart(&key.2));
-                    match outcome {
-                        Some(outcome) => match self.claim_of(app, name, outcome) {
-                            Some(claim) => _ = told.insert(claim, outcome),
-                            None => finished.push(Finished::Outcome(app, name, outcome)),
-                        },
-                        None if !self.is_finished(document, name, revision, &key.2) => {
-                            let own = self.replica_wait(app, name, service, &key.2);
-                            let reasons = if own.is_some() { own.as_slice() } else { reasons.as_slice() };
-                            live.push(self.pending_row(app, name, &key.2, reasons));
-                        }
-                        None => {}
-                    }
+    }
+
+    /// Lists the slots of a service that have no live claim, as sleeping, finished or pending.
+    fn list_unclaimed_slots<'a>(
+        &self,
+        filter: &TaskFilter,
+        app: &'a AppId,
+        document: &'a Document,
+        name: &'a str,
+        service: &ServiceSpec,
+        listing: &mut Listing<'a>,
+    ) {
+        if self.sleeps(app, name) {
+            for slot in array::slots(None, service.replicas) {
+                if filter.takes(&app.name, name, &slot)
+                    && !listing.claimed.contains(&(app.clone(), name.to_string(), slot.clone()))
+                {
+                    listing.live.push(TaskRow { state: SLEEPING.into(), ..self.row(app, name, &slot) });
                 }
             }
         }
-        for (app, task) in self.unlisted_tasks(filter) {
-            match task.state.is_finished() {
-                true => finished.push(Finished::Framework(app, task)),
-                false => live.push(self.unlisted_row(app, task)),
+
+        let revision = revision_of(document, name, service);
+        let service_reasons = match self.waits_for_volume(app, service) {
+            Some(volume) => vec![volume],
+            None => self.reasons(app, name),
+        };
+        for slot in steward::shown_slots(&self.brain.env, app, document, name, service) {
+            let key = (app.clone(), name.to_string(), slot);
+            let slot = &key.2;
+            if !filter.takes(&app.name, name, slot) || listing.claimed.contains(&key) {
+                continue;
+            }
+
+            let outcome = document.outcome(name, slot).filter(|outcome| outcome.revision == revision || is_apart(slot));
+            if let Some(outcome) = outcome {
+                // An outcome gets a row of its own only if it has no ended claim, which is listed already.
+                if let Some(claim) = self.claim_of(app, name, outcome) {
+                    listing.outcomes.insert(claim, outcome);
+                } else {
+                    listing.finished.push(Finished::Outcome(app, name, outcome));
+                }
+            } else if !self.is_finished(document, name, revision, slot) {
+                let own_reason = self.replica_wait(app, name, service, slot);
+                let reasons = if own_reason.is_some() { own_reason.as_slice() } else { service_reasons.as_slice() };
+                listing.live.push(self.pending_row(app, name, slot, reasons));
             }
         }
-        let now = self.now.wall;
-        finished.order_by_cached_key(|one| (Reverse(one.ended_at(now)), one.task()));
-        if !filter.all {
-            let mut ordinary = 0;
-            let mut system = 0;
-            finished.retain(|one| {
-                let is_system = matches!(one, Finished::Claim(entry) if is_of_system_task(entry));
-                let count = if is_system { &mut system } else { &mut ordinary };
-                *count += 1;
-                *count <= FINISHED_SHOWN
-            });
-            finished.retain(|one| now.saturating_sub(one.ended_at(now)) < FINISHED_MS);
-        }
-        live.extend(finished.into_iter().map(|one| match one {
+    }
+
+    fn finished_row(&self, finished: Finished<'_>, outcomes: &BTreeMap<ClaimId, &Outcome>) -> TaskRow {
+        match finished {
             Finished::Claim(entry) => {
                 let mut row = self.claim_row(entry);
-                if let Some(outcome) = told.get(&entry.claim.id) {
-                    (row.lost, row.done) = (outcome.lost, true);
+                if let Some(outcome) = outcomes.get(&entry.claim.id) {
+                    row.lost = outcome.lost;
+                    row.done = true;
                 }
                 row
             }
             Finished::Outcome(app, service, outcome) => self.outcome_row(app, service, outcome),
             Finished::Framework(app, task) => self.unlisted_row(app, task),
-        }));
-        live.order_by(|one, other| place(one).cmp(&place(other)));
-        live
+        }
     }
 
     /// The names of the system tasks and builds among the `rows` of one app or of all.
@@ -209,7 +256,8 @@ impl View<'_> {
         row.state = if outcome.exit_code.is_some() { "exited" } else { "failed" }.into();
         row.attempt = outcome.attempt;
         row.exit_code = outcome.exit_code;
-        (row.lost, row.done) = (outcome.lost, true);
+        row.lost = outcome.lost;
+        row.done = true;
         row.reason = if outcome.lost { Some("its machine was lost".into()) } else { outcome.reason.clone() };
         row.ended_at = outcome.ended_at.map(rfc3339);
         row

@@ -45,6 +45,14 @@ impl Settings {
     }
 }
 
+/// Something that went wrong with a volume's backup.
+#[derive(Clone, Copy)]
+struct Problem<'a> {
+    /// When it happened, in wall-clock ms. `None` if it keeps the backup from running at all.
+    at: Option<u64>,
+    message: &'a str,
+}
+
 /// What this machine needs to back up one of its volumes.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -91,7 +99,10 @@ impl View<'_> {
     }
 
     fn backup_settings(&self, stored: &str) -> Option<Settings> {
-        self.may_have_backups().then_some(())?;
+        if !self.may_have_backups() {
+            return None;
+        }
+
         let default = self.brain.index().namespaces.get(unqualify(stored).0)?.backup.as_ref();
         let declared = self.brain.state().declared_volume(stored).unwrap_or_default();
         let policy = BackupPolicy::effective(declared.options.backup.as_ref(), default)?;
@@ -110,13 +121,15 @@ impl View<'_> {
 
     /// The record of a volume, unless it is from an earlier namespace of the same name.
     fn backup_record(&self, stored: &str) -> Option<&BackupRecord> {
-        let (index, namespace) = (self.brain.index(), unqualify(stored).0);
+        let index = self.brain.index();
+        let namespace = unqualify(stored).0;
         let (_, record) = index.volumes.backups.get(stored)?;
         (index.namespaces.get(namespace)?.incarnation == record.incarnation).then_some(record)
     }
 
     fn backup_timing<'a>(&'a self, volume: &Volume, settings: &'a Settings) -> Timing<'a> {
-        let (record, now) = (self.backup_record(&volume.name), self.cluster_time());
+        let record = self.backup_record(&volume.name);
+        let now = self.cluster_time();
         Timing { cron: &settings.cron, to: &settings.policy.to, made_at: volume.made_at, is_ready: true, record, now }
     }
 
@@ -130,7 +143,7 @@ impl View<'_> {
             let mut options = document.spec.services.values().flat_map(|service| service.options().volumes());
             options.any(|(_, options)| options.backup.as_ref().is_some_and(|policy| !policy.disabled))
         });
-        let all = defaults.map(|one| one.name.as_str()).chain(apps.map(|(app, _)| app.namespace.as_str()));
+        let all = defaults.map(|namespace| namespace.name.as_str()).chain(apps.map(|(app, _)| app.namespace.as_str()));
         all.filter(|namespace| self.only(reach).is_none_or(|only| only == *namespace)).collect()
     }
 
@@ -151,8 +164,10 @@ impl View<'_> {
 
     /// The jobs of all volumes that this machine can back up. `None` if it has no volume.
     pub fn own_backup_jobs(&self) -> Option<Vec<BackupJob>> {
-        let (me, index) = (self.brain.me(), &self.brain.index().volumes);
+        let me = self.brain.me();
+        let index = &self.brain.index().volumes;
         index.of(&me).next()?;
+
         let namespaces = self.namespaces_with_backups(Reach::Cluster);
         let own = index.of(&me).filter(|volume| namespaces.contains(unqualify(&volume.name).0));
         Some(
@@ -172,14 +187,19 @@ impl View<'_> {
         let (target, secret) = settings.destination().ok_or(NO_TARGET)?;
         let held = volumes::holder(env, stored).filter(|(holder, _)| *holder == self.brain.me());
         let (_, volume) = held.ok_or("it is on another machine now")?;
-        self.snapshot_obstacle(volume).map_or(Ok(()), Err)?;
+        if let Some(reason) = self.snapshot_obstacle(volume) {
+            return Err(reason);
+        }
+
         let mut timing = self.backup_timing(volume, &settings);
         timing.is_ready = timing.is_early() && self.is_ready_for_backup(volume, &settings);
         let next = timing.next();
+
         let success = timing.record.and_then(|record| record.success.as_ref());
         let last = success.map(|success| &success.stored).filter(|last| last.to == target.to_string());
-        let has_trouble = timing.record.is_some_and(|record| record.outcome.is_failing())
+        let has_problem = timing.record.is_some_and(|record| record.outcome.is_failing())
             || last.is_some_and(|last| last.warning.is_some());
+
         Ok(BackupJob {
             volume: volume.clone(),
             target,
@@ -192,7 +212,7 @@ impl View<'_> {
             is_unfinished: timing.record.is_some_and(|record| record.outcome.is_running()),
             is_early: timing.is_early(),
             has_repository: last.is_some(),
-            check: Check::after(last.map(|last| last.checked).unwrap_or_default(), has_trouble, timing.now),
+            check: Check::after(last.map(|last| last.checked).unwrap_or_default(), has_problem, timing.now),
             app: settings.app.clone(),
         })
     }
@@ -249,30 +269,53 @@ impl View<'_> {
 
     /// The state of the backup of the volume with this stored name, if it has any settings.
     fn backup_status(&self, stored: &str) -> Option<VolumeBackupStatus> {
-        let (settings, record, (namespace, name)) =
-            (self.backup_settings(stored)?, self.backup_record(stored), unqualify(stored));
-        let held = volumes::holder(&self.brain.env, stored)
-            .filter(|_| self.brain.index().volumes.awaited.get(stored).is_none());
+        let settings = self.backup_settings(stored)?;
+        let record = self.backup_record(stored);
+        let (namespace, name) = unqualify(stored);
+
+        let is_awaited = self.brain.index().volumes.awaited.get(stored).is_some();
+        let held = if is_awaited { None } else { volumes::holder(&self.brain.env, stored) };
         let is_up = held.is_some_and(|(holder, _)| self.brain.members().state(&holder) <= State::Suspect);
+
         let repository = settings.destination().map(|(target, _)| target.of_volume(stored).to_string());
-        let timing = held.filter(|_| repository.is_some()).map(|(_, volume)| self.backup_timing(volume, &settings));
+        let timing = match held {
+            Some((_, volume)) if repository.is_some() => Some(self.backup_timing(volume, &settings)),
+            _ => None,
+        };
+
         let success = record.and_then(|record| record.success.as_ref());
-        let failure = record.and_then(|record| record.failure.as_ref()).map(|one| (Some(one.at), one.message.as_str()));
+        let last_failure = record.and_then(|record| record.failure.as_ref());
+        let last_failure =
+            last_failure.map(|failure| Problem { at: Some(failure.at), message: failure.message.as_str() });
         let is_failing = record.is_some_and(|record| record.outcome.is_failing());
-        let warning = success.and_then(|one| Some((Some(one.ended_at), one.stored.warning.as_deref()?)));
-        let obstacle = held.and_then(|(holder, _)| self.backup_obstacle(stored, &settings, &holder));
-        let current = failure.filter(|_| is_failing).or(obstacle.as_deref().map(|reason| (None, reason))).or(warning);
+        let blocker = held.and_then(|(holder, _)| self.backup_obstacle(stored, &settings, &holder));
+
+        // The backup counts as failed if its attempts fail, if it cannot run, or if its last success has a warning.
+        let current_problem = if is_failing && last_failure.is_some() {
+            last_failure
+        } else if let Some(reason) = blocker.as_deref() {
+            Some(Problem { at: None, message: reason })
+        } else if let Some(success) = success
+            && let Some(warning) = success.stored.warning.as_deref()
+        {
+            Some(Problem { at: Some(success.ended_at), message: warning })
+        } else {
+            None
+        };
+        // An earlier failure is still shown, although it no longer makes the backup count as failed.
+        let shown_problem = current_problem.or(last_failure);
+
         Some(build!(VolumeBackupStatus {
             namespace: namespace.into(),
             volume: name.into(),
             succeeded_at: success.map(|success| rfc3339(success.started_at)),
             age_ms: success.map(|success| self.cluster_time().saturating_sub(success.started_at)),
             checked_at: success.and_then(|success| success.stored.checked.last_at()).map(rfc3339),
-            failed_at: current.or(failure).and_then(|(at, _)| at).map(rfc3339),
-            error: current.or(failure).map(|(_, message)| message.into()),
+            failed_at: shown_problem.and_then(|problem| problem.at).map(rfc3339),
+            error: shown_problem.map(|problem| problem.message.into()),
             next_at: timing.and_then(|timing| timing.next()).map(|next| rfc3339(next.at)),
             running: is_up && record.is_some_and(|record| record.outcome.is_running()),
-            failed: current.is_some(),
+            failed: current_problem.is_some(),
             overdue: timing.is_some_and(|timing| timing.is_overdue(is_up)),
             repository,
         }))
@@ -282,7 +325,7 @@ impl View<'_> {
     pub(super) fn backup_of_row(&self, row: &VolumeRow) -> Option<VolumeBackupStatus> {
         let stored = qualify(self.namespace, &row.name);
         let is_current = volumes::holder(&self.brain.env, &stored).is_none_or(|(_, held)| held.id.hex() == row.id);
-        self.backup_status(&stored).filter(|_| is_current)
+        if is_current { self.backup_status(&stored) } else { None }
     }
 
     /// The backups of all current volumes within `reach`, by namespace and name.
@@ -311,7 +354,9 @@ impl View<'_> {
         let last =
             backup.age_ms.map_or("it has no backup yet".into(), |ms| format!("its last one is {} old", time(ms)));
         let start = format!("`{} backups create --volume {volume}` starts one", cli_for(&backup.namespace));
-        Some(match backup.error.as_ref().filter(|_| backup.failed) {
+
+        let current_error = if backup.failed { backup.error.as_ref() } else { None };
+        Some(match current_error {
             Some(error) if backup.failed_at.is_none() => failed(format!("cannot run: {error}")),
             Some(error) => failed(format!("failed, and {last}: {error}")),
             None if backup.overdue => failed(format!("is overdue, and {last}")).cured_by(start),
@@ -325,14 +370,17 @@ impl View<'_> {
     /// else where the next one would be.
     pub fn backup_source(&self, name: &str) -> Option<BackupSource> {
         let stored = qualify(self.namespace, name);
-        let (settings, success) =
-            (self.backup_settings(&stored), self.backup_record(&stored).and_then(|record| record.success.as_ref()));
-        let recorded = success.and_then(|one| Some((Target::parse(&one.stored.to).ok()?, one.stored.secret.clone())));
+        let settings = self.backup_settings(&stored);
+        let success = self.backup_record(&stored).and_then(|record| record.success.as_ref());
+
+        let recorded =
+            success.and_then(|success| Some((Target::parse(&success.stored.to).ok()?, success.stored.secret.clone())));
         let (target, secret) = match (recorded, settings.as_ref().and_then(Settings::destination)) {
             // The secret may have a new name.
             (Some((was, _)), Some((target, secret))) if was == target => (target, secret),
             (recorded, configured) => recorded.or(configured)?,
         };
+
         let has_dump = settings.is_some_and(|settings| !settings.policy.dump.is_empty());
         Some(BackupSource {
             repository: target.of_volume(&stored),

@@ -30,6 +30,7 @@ impl View<'_> {
         let slots = self.brain.index().slots(app, service);
         let volume = self.waits_for_volume(app, spec);
         let missing: BTreeSet<&str> = attempts.plan.missing.iter().map(|missing| missing.slot.as_str()).collect();
+
         let mut placeless = 0;
         for slot in steward::shown_slots(&self.brain.env, app, document, service, spec) {
             if only.is_some_and(|only| only != slot) {
@@ -39,6 +40,7 @@ impl View<'_> {
                 told.finished += 1;
                 continue;
             }
+
             let entries = slots.and_then(|slots| slots.get(&slot)).map_or(&[][..], Vec::as_slice);
             let here = |entry: &&ClaimEntry| {
                 !entry.claim.state.has_ended() && self.brain.members().state(&entry.owner) <= State::Suspect
@@ -55,8 +57,11 @@ impl View<'_> {
                 }
                 continue;
             }
+
             told.waiting += 1;
-            placeless += u32::from(live.is_none() && !attempts.plan.waits.contains_key(&slot));
+            if live.is_none() && !attempts.plan.waits.contains_key(&slot) {
+                placeless += 1;
+            }
             if told.tasks.len() < TASKS_MAX {
                 let volume = volume.clone().or_else(|| self.waits_for_own_volume(app, service, spec, &slot));
                 let why = match (volume, live) {
@@ -69,6 +74,7 @@ impl View<'_> {
         placeless
     }
 
+    /// Why a slot's task is not running. `live` is its current claim, and `all` are all of its claims.
     pub(super) fn why(
         &self,
         slot: &str,
@@ -77,87 +83,99 @@ impl View<'_> {
         all: &[ClaimEntry],
         attempts: &PlacementAttempts<'_>,
     ) -> String {
-        let name = |peer: &PeerId| self.brain.state().machine_name(peer);
-        let left = |until_ms: u64| time(until_ms.saturating_sub(self.now.ms));
         if let Some(entry) = live {
-            let at = name(&entry.owner);
-            let age = time(self.wall_at(&entry.owner).saturating_sub(entry.claim.accepted_at));
-            return match entry.claim.state {
-                ClaimState::Stopping => format!("its previous run is stopping on {at}"),
-                ClaimState::Starting => {
-                    format!("{at} is pulling its image or creating its container; placed {age} ago")
-                }
-                ClaimState::Accepted if gang => format!("{at} reserves capacity for it until its whole gang is placed"),
-                ClaimState::Accepted if entry.claim.reason.is_some() => {
-                    format!("{at} {}", entry.claim.reason.as_deref().unwrap_or_default())
-                }
-                _ => format!("{at} accepted it {age} ago and is about to start it"),
-            };
+            return self.why_not_running(entry, gang);
         }
+
         if let Some(settle_ms) = attempts.settle_ms.filter(|settle_ms| *settle_ms > self.now.ms) {
             return format!(
                 "the app has a new steward, which waits another {} to learn about running tasks",
-                left(settle_ms)
+                self.time_until(settle_ms)
             );
         }
-        match attempts.plan.waits.get(slot) {
-            Some(Wait::Lost { machine, until_ms }) => {
-                return format!(
-                    "{} is down; the task is replaced in {} unless the machine returns",
-                    name(machine),
-                    left(*until_ms)
-                );
-            }
-            Some(Wait::Held { machine, until_ms: Some(until_ms) }) => {
-                return format!(
-                    "{} is down; the replacement is held for another {}, because too few machines are reachable",
-                    name(machine),
-                    left(*until_ms)
-                );
-            }
-            Some(Wait::Held { machine, until_ms: None }) => {
-                return format!("{} is down; the replacement is held until more machines are reachable", name(machine));
-            }
-            Some(Wait::SwitchedOff { machine, until_ms }) => {
-                return format!(
-                    "{} was shut down; the task is placed when the machine returns, or in {}",
-                    name(machine),
-                    left(*until_ms)
-                );
-            }
-            Some(Wait::BackOff { times, until_ms }) => {
-                let last = all.iter().max_by_key(|entry| entry.claim.attempt);
-                let how = last.map_or(String::new(), |entry| match (&entry.claim.reason, entry.claim.exit_code) {
-                    (Some(reason), _) => format!(" ({reason})"),
-                    (None, Some(code)) => format!(" (last exit code {code})"),
-                    (None, None) => String::new(),
-                });
-                let times = count(u64::from(*times), "time");
-                return format!(
-                    "exited {times} in a row soon after starting{how}; next restart in {}",
-                    left(*until_ms)
-                );
-            }
-            Some(Wait::Depends(on)) => return on.clone(),
-            Some(Wait::Turn) => return "the service's parallelism limit is reached".into(),
-            None => {}
+        if let Some(wait) = attempts.plan.waits.get(slot) {
+            return self.why_not_auctioned(wait, all);
         }
+
         if let Some(machine) = attempts.awarded.get(slot) {
-            return format!("awarded to {}; waiting for its confirmation", name(machine));
+            return format!("awarded to {}; waiting for its confirmation", self.brain.state().machine_name(machine));
         }
         if let Some(until_ms) = attempts.in_auction.get(slot) {
             let (asked, heard) = attempts.asked;
             return format!(
                 "auction in progress: {heard} of {asked} machines have responded; it closes in {}",
-                left(*until_ms)
+                self.time_until(*until_ms)
             );
         }
+
         match attempts.waiting {
             _ if attempts.quota.is_some() => "the quota of its namespace does not allow it yet".into(),
             Some(_) if attempts.plan.together => "its gang must start together, and not all of its tasks fit".into(),
             Some(_) => "no machine accepts it".into(),
             None => "queued for placement".into(),
         }
+    }
+
+    /// Why a task that has a claim is not running yet.
+    fn why_not_running(&self, entry: &ClaimEntry, gang: bool) -> String {
+        let at = self.brain.state().machine_name(&entry.owner);
+        let age = time(self.wall_at(&entry.owner).saturating_sub(entry.claim.accepted_at));
+
+        match (entry.claim.state, &entry.claim.reason) {
+            (ClaimState::Stopping, _) => format!("its previous run is stopping on {at}"),
+            (ClaimState::Starting, _) => {
+                format!("{at} is pulling its image or creating its container; placed {age} ago")
+            }
+            (ClaimState::Accepted, _) if gang => {
+                format!("{at} reserves capacity for it until its whole gang is placed")
+            }
+            (ClaimState::Accepted, Some(reason)) => format!("{at} {reason}"),
+            _ => format!("{at} accepted it {age} ago and is about to start it"),
+        }
+    }
+
+    /// Why the steward does not auction a slot yet. `claims` are the slot's earlier claims.
+    fn why_not_auctioned(&self, wait: &Wait, claims: &[ClaimEntry]) -> String {
+        let name = |peer: &PeerId| self.brain.state().machine_name(peer);
+
+        match wait {
+            Wait::Lost { machine, until_ms } => format!(
+                "{} is down; the task is replaced in {} unless the machine returns",
+                name(machine),
+                self.time_until(*until_ms)
+            ),
+            Wait::Held { machine, until_ms: Some(until_ms) } => format!(
+                "{} is down; the replacement is held for another {}, because too few machines are reachable",
+                name(machine),
+                self.time_until(*until_ms)
+            ),
+            Wait::Held { machine, until_ms: None } => {
+                format!("{} is down; the replacement is held until more machines are reachable", name(machine))
+            }
+            Wait::SwitchedOff { machine, until_ms } => format!(
+                "{} was shut down; the task is placed when the machine returns, or in {}",
+                name(machine),
+                self.time_until(*until_ms)
+            ),
+            Wait::BackOff { times, until_ms } => {
+                let last = claims.iter().max_by_key(|entry| entry.claim.attempt);
+                let how = last.map_or(String::new(), |entry| match (&entry.claim.reason, entry.claim.exit_code) {
+                    (Some(reason), _) => format!(" ({reason})"),
+                    (None, Some(code)) => format!(" (last exit code {code})"),
+                    (None, None) => String::new(),
+                });
+                let times = count(u64::from(*times), "time");
+                let left = self.time_until(*until_ms);
+                format!("exited {times} in a row soon after starting{how}; next restart in {left}")
+            }
+            Wait::Depends(on) => on.clone(),
+            Wait::Turn => "the service's parallelism limit is reached".into(),
+        }
+    }
+
+    /// Formats the time that is left until a monotonic time in ms.
+    fn time_until(&self, until_ms: u64) -> String {
+        time(until_ms.saturating_sub(self.now.ms))
     }
 
     /// An estimate of a machine's wall clock in ms. Its claims use that clock.
@@ -170,7 +188,9 @@ impl View<'_> {
     /// Describes the steward's placement attempts. Other peers have no such information.
     pub(super) fn explain_steward(&self, attempts: &PlacementAttempts<'_>, placeless: u32) -> Vec<String> {
         let mut said = Vec::new();
-        if let Some(waiting) = attempts.waiting.filter(|_| placeless > 0) {
+        if let Some(waiting) = attempts.waiting
+            && placeless > 0
+        {
             let since = time(self.brain.env.majority_now().wall.saturating_sub(waiting.rank.since));
             let again = time(waiting.again_ms.saturating_sub(self.now.ms));
             let tries = count(u64::from(waiting.tries) + 1, "time");
