@@ -6,7 +6,6 @@ use std::sync::Arc;
 use super::disk::decline_for_disk;
 use super::permits::Disruption;
 use super::quota::with_count;
-use super::replicas::for_replica;
 use super::shared_network::decline_shared_network;
 use super::tasks::spec_key;
 use super::turns::turn_of;
@@ -15,7 +14,6 @@ use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId, VolumeId};
 use crate::base::injected_bug::InjectedBug;
 use crate::base::order::OrderBy;
-use crate::base::time::rfc3339;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::env::{Env, Signal};
 use crate::brain::rules::{self, HOST_IMAGE, file_servers};
@@ -24,13 +22,10 @@ use crate::brain::volumes::{self, volume_limit};
 use crate::effect::Effect;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::{BidResponse, Images, LocalClaim, NetworkAllocation, Reservation, Waiting};
-use crate::model::app::{DEFAULT_CPU_MILLIS, registry_of};
+use crate::model::app::registry_of;
 use crate::model::container::unallowed;
-use crate::model::port_variable;
 use crate::model::ports::reserved;
-use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
-use crate::model::{Claim, ClaimState, Guard, OnLost, PortBinding, Resources, TaskOptions, TaskSpec};
-use crate::steward::{array, cron};
+use crate::model::{Claim, ClaimState, Guard, OnLost, PortBinding, Resources, TaskSpec};
 use crate::wire::Message;
 use crate::wire::market::{Award, AwardResult, Decline, DeclineReason, NackReason, Release, Slot, Solicit};
 
@@ -57,7 +52,7 @@ impl Agent {
     /// Starts an accepted claim once it is durable, unless it waits for its gang or for preempted tasks to end. A
     /// guarded task requests its lease first.
     pub(super) fn start_if_due(&mut self, cx: &mut Context, state: &State, id: &ClaimId) {
-        let spec = self.bidder.claims.get(id).and_then(|mine| mine.spec.clone());
+        let spec = self.bidder.claims.get(id).and_then(|local| local.spec.clone());
         if let Some(spec) = spec
             && self.bidder.may_start(id)
             && !self.rights.withholds(id)
@@ -100,51 +95,66 @@ impl Agent {
         until_ms: u64,
     ) -> BidResponse {
         env.review_kept_rooms();
-        let own = env.state.index().machines.get(&env.cx.me());
-        let unfit = own.and_then(|machine| rules::unfit_for_namespace(env, &solicit.app, machine));
-        let unfit = unfit.or_else(|| decline_shared_network(env, &solicit.app, &solicit.service));
-        let unfit = unfit.or_else(|| decline_for_disk(env, &solicit.app, &solicit.service));
-        let unfit = unfit.or_else(|| file_servers::absent_server(env, &solicit.app, &solicit.service));
-        let unfit = unfit.or_else(|| decline_for_copies(env, solicit));
-        let unfit = unfit.or_else(|| self.decline_spare(solicit));
-        let stranded = || rules::stranded_image(env, &solicit.app, &solicit.service);
-        let unfit = unfit.or_else(|| stranded().map(|(image, _)| DeclineReason::NoImage(image)));
-        let astray = unfit.or_else(|| volumes::unavailable(env, &solicit.volumes));
-        if let Some(reason) =
-            astray.or_else(|| decline_unconfirmed(env, solicit)).or_else(|| has_too_many_volumes(env, solicit))
-        {
+        if let Some(reason) = self.reason_to_decline(env, solicit) {
             return BidResponse::Decline(Decline { auction: solicit.auction, reason });
         }
-        let bound = self.bidder.bind_selected_gpus(solicit);
-        let bound = bound.map(|bound| bound.map_or_else(|| solicit.clone(), Arc::new));
-        let solicit = &match bound
-            .and_then(|bound| self.within_disk(env, &bound))
-            .and_then(|bound| self.within_start_rate(env, &bound))
-        {
+        let solicit = &match self.fit_to_machine(env, solicit) {
             Ok(solicit) => solicit,
             Err(reason) => return BidResponse::Decline(Decline { auction: solicit.auction, reason }),
         };
+
         let (known, present) = self.images_of(&env.state, solicit);
         let bid = BidId(env.cx.draw16());
         if self.bidder.capacity.has_gpus() {
             self.bidder.mix = env.state.refresh_mix();
         }
         let images = Images { known, present, name: &solicit.image };
+
         if !self.withhold(env, solicit) {
             let queued = BidResponse::Decline(Decline { auction: solicit.auction, reason: DeclineReason::Queued });
             return self.bidder.repeated_bid(steward, solicit, images).unwrap_or(queued);
         }
+
         let for_service = self.closed_to(env, &solicit.app, &solicit.service);
         let closed = std::mem::replace(&mut self.bidder.closed, for_service);
         let response = self.bid_within_quota(env, steward, solicit, until_ms, images, bid);
         self.bidder.closed = closed;
         self.bidder.held_back.0.clear();
+
         if let BidResponse::Bid(bid) = &response {
             // This peer may not have measured the steward yet.
             let least_ms = env.wait_for_ms(&steward, 0, RESERVATION_ROUND_TRIPS / 2);
             self.bidder.keep_until(&bid.bid, env.cx.now().ms + env.wait_for_all_ms(least_ms, RESERVATION_ROUND_TRIPS));
         }
+
         self.within_rights(env, solicit, response)
+    }
+
+    /// The first reason why this machine cannot run the solicited tasks, however much capacity it has.
+    fn reason_to_decline(&self, env: &Env, solicit: &Solicit) -> Option<DeclineReason> {
+        let Solicit { app, service, .. } = solicit;
+        let machine = env.state.index().machines.get(&env.cx.me());
+        machine
+            .and_then(|machine| rules::unfit_for_namespace(env, app, machine))
+            .or_else(|| decline_shared_network(env, app, service))
+            .or_else(|| decline_for_disk(env, app, service))
+            .or_else(|| file_servers::absent_server(env, app, service))
+            .or_else(|| decline_for_copies(env, solicit))
+            .or_else(|| self.decline_spare(solicit))
+            .or_else(|| rules::stranded_image(env, app, service).map(|(image, _)| DeclineReason::NoImage(image)))
+            .or_else(|| volumes::unavailable(env, &solicit.volumes))
+            .or_else(|| decline_unconfirmed(env, solicit))
+            .or_else(|| has_too_many_volumes(env, solicit))
+    }
+
+    /// Adapts a solicitation to this machine's GPUs, disk space and start rate.
+    fn fit_to_machine(&self, env: &Env, solicit: &Arc<Solicit>) -> Result<Arc<Solicit>, DeclineReason> {
+        let solicit = match self.bidder.bind_selected_gpus(solicit)? {
+            Some(bound) => Arc::new(bound),
+            None => solicit.clone(),
+        };
+        let solicit = self.within_disk(env, &solicit)?;
+        self.within_start_rate(env, &solicit)
     }
 
     pub(in crate::brain) fn released(&mut self, env: &mut Env, release: &Release) {
@@ -159,32 +169,29 @@ impl Agent {
         waiting.order_by_cached_key(|waiting| turn_of(env, &waiting.solicit));
         for Waiting { steward, solicit, until_ms } in waiting {
             // An offer has had its turn already.
-            match env.shares().is_some() && solicit.priority > i32::MIN {
-                true => self.solicited_in_turn(env, steward, &solicit, until_ms),
-                false => self.solicited_until(env, steward, &solicit, until_ms),
+            if env.shares().is_some() && solicit.priority > i32::MIN {
+                self.solicited_in_turn(env, steward, &solicit, until_ms);
+            } else {
+                self.solicited_until(env, steward, &solicit, until_ms);
             }
         }
     }
 
     /// Handles an award. The claims become durable first; then the steward gets the result and the tasks start.
     pub(in crate::brain) fn awarded(&mut self, env: &mut Env, from: PeerId, award: &Arc<Award>) {
-        let (auction, bid) = (award.auction, award.bid);
+        let Award { auction, bid, .. } = **award;
         let nack = |reason| Message::Verdict(AwardResult { auction, bid, answer: Err(reason) });
+
+        // The steward sends an award again until it is acknowledged.
         if let Some(claims) = self.bidder.claims_of(&bid).cloned() {
-            for (_, id) in &claims {
-                // A framework's new leader repeats the awards whose claims it lacks.
-                let has_ended = self.claim(id).is_some_and(|claim| claim.state.has_ended());
-                if env.own_claims.stewards.get(id).is_some_and(|steward| *steward != from || has_ended) {
-                    self.publish_claim(env, id);
-                }
-            }
-            let answer = Message::Verdict(AwardResult { auction, bid, answer: Ok(claims) });
-            return env.cx.hold(Effect::Send { to: from, message: answer });
+            return self.repeat_verdict(env, from, award, claims);
         }
-        let Some(reservation) = self.bidder.reservation(&bid).filter(|r| r.expires_ms > env.cx.now().ms).cloned()
-        else {
+
+        let reservation = self.bidder.reservation(&bid).filter(|reservation| reservation.expires_ms > env.cx.now().ms);
+        let Some(reservation) = reservation.cloned() else {
             return env.cx.send(from, nack(NackReason::Expired));
         };
+
         // The bid covered the solicitation. A peer with a stolen key could request more privileges in the award.
         let is_allowed = unallowed(&award.container.asks(), &self.bidder.allows).is_none();
         if award.slots.len() > reservation.count as usize || reservation.steward != from || !is_allowed {
@@ -193,6 +200,7 @@ impl Agent {
         if self.closed_to(env, &award.app, &award.service).is_some() {
             return env.cx.send(from, nack(NackReason::Draining));
         }
+
         let fits = match env.shares() {
             // Several copies may share a victim, which the other check does not allow for.
             Some(_) => self.bidder.has_victims(&reservation, award.slots.len()),
@@ -202,6 +210,7 @@ impl Agent {
             self.released(env, &Release { auction, bid });
             return env.cx.send(from, nack(NackReason::NoRoom));
         }
+
         if !self.has_rights_for(env, from, award, &reservation) {
             return;
         }
@@ -210,25 +219,47 @@ impl Agent {
             // change is in transit, and the steward will resend the award.
             return env.signal(Signal::SyncWanted(from));
         }
-        let claims =
-            match self.volumes_for(env, from, award).and_then(|all| self.claims_for(env, award, &reservation, all)) {
-                Ok(claims) => claims,
-                Err(reason) => {
-                    self.released(env, &Release { auction, bid });
-                    return env.cx.send(from, nack(reason));
-                }
-            };
+
+        let volumes_by_slot = self.volumes_for(env, from, award);
+        match volumes_by_slot.and_then(|volumes| self.claims_for(env, award, &reservation, volumes)) {
+            Ok(claims) => self.accept_award(env, from, award, claims),
+            Err(reason) => {
+                self.released(env, &Release { auction, bid });
+                env.cx.send(from, nack(reason));
+            }
+        }
+    }
+
+    /// Answers an award that was accepted before with the same claims.
+    fn repeat_verdict(&mut self, env: &mut Env, from: PeerId, award: &Award, claims: Vec<(String, ClaimId)>) {
+        for (_, id) in &claims {
+            // A framework's new leader repeats the awards whose claims it lacks.
+            let has_ended = self.claim(id).is_some_and(|claim| claim.state.has_ended());
+            if env.own_claims.stewards.get(id).is_some_and(|steward| *steward != from || has_ended) {
+                self.publish_claim(env, id);
+            }
+        }
+
+        let verdict = Message::Verdict(AwardResult { auction: award.auction, bid: award.bid, answer: Ok(claims) });
+        env.cx.hold(Effect::Send { to: from, message: verdict });
+    }
+
+    /// Turns an award's reservation into these claims, writes them, and starts their tasks.
+    fn accept_award(&mut self, env: &mut Env, from: PeerId, award: &Award, claims: Vec<(Claim, TaskSpec)>) {
+        let Award { auction, bid, .. } = *award;
         let answer = claims.iter().map(|(claim, _)| (claim.task.slot.clone(), claim.id)).collect();
         let records: Vec<(Claim, TaskSpec)> = claims.clone();
-        let waits = award.gang && !env.cx.has(InjectedBug::StartHalfGangs);
-        let hold_until_ms = waits.then_some(env.cx.now().ms + GANG_HOLD_MS);
+        let awaits_gang = award.gang && !env.cx.has(InjectedBug::StartHalfGangs);
+        let hold_until_ms = if awaits_gang { Some(env.cx.now().ms + GANG_HOLD_MS) } else { None };
+
         self.start_rate.accepted(env.cx.now().ms, (&award.app, &award.service, award.revision), claims.len());
         // An offer may have covered only a portion of the free capacity.
         self.capacity_freed |= env.shares().is_some() && self.bidder.is_offer(&bid);
         self.bidder.accept(award, claims, hold_until_ms);
         // The offer was accepted, so further capacity may be offered immediately.
         self.offered.remove(&(award.app.clone(), award.service.clone()));
-        let started: Vec<ClaimId> = records.iter().map(|(claim, _)| claim.id).collect();
+
+        let accepted: Vec<ClaimId> = records.iter().map(|(claim, _)| claim.id).collect();
         // A new steward waits for confined claims only if the announcement of confinement has reached it.
         let confines =
             env.own_claims.take_announcement(&bid) && env.confines_runs() && !env.has_quota(&award.app.namespace);
@@ -243,22 +274,25 @@ impl Agent {
             env.cx.write_local(local, Urgency::Now);
             self.write_claim(env, &claim, Urgency::Now);
         }
+
+        // The verdict and the starts are held until the claims are durable.
         let verdict = Message::Verdict(AwardResult { auction, bid, answer: Ok(answer) });
         env.cx.hold(Effect::Send { to: from, message: verdict });
-        for claim in &started {
+        for claim in &accepted {
             // A gang may never be complete, so it preempts nothing until it is.
-            if !waits {
+            if !awaits_gang {
                 self.displace(env, claim);
             }
             self.start_if_due(&mut env.cx, &env.state, claim);
         }
+
         let again = self.bidder.look_again();
         self.solicited_again(env, again);
     }
 
     /// Stops the tasks whose capacity a claim takes over. The claim starts after they have ended.
     pub(super) fn displace(&mut self, env: &mut Env, successor: &ClaimId) {
-        let waits = |mine: &&LocalClaim| mine.claim.state <= ClaimState::Starting;
+        let waits = |local: &&LocalClaim| local.claim.state <= ClaimState::Starting;
         let Some(LocalClaim { claim, .. }) = self.bidder.claims.get(successor).filter(waits) else { return };
         let is_foreign = |other: &LocalClaim| other.claim.task.app.namespace != claim.task.app.namespace;
         let victims = claim.takes_over.iter().map(|id| (*id, self.bidder.claims.get(id).is_some_and(is_foreign)));
@@ -267,6 +301,7 @@ impl Agent {
         }
     }
 
+    /// Builds a claim and a task spec for each slot of an award.
     fn claims_for(
         &mut self,
         env: &mut Env,
@@ -274,25 +309,30 @@ impl Agent {
         reservation: &Reservation,
         volumes_by_slot: Vec<BTreeMap<String, VolumeId>>,
     ) -> Result<Vec<(Claim, TaskSpec)>, NackReason> {
-        let mut volumes_by_slot = volumes_by_slot.into_iter();
-        let mut claims = Vec::with_capacity(award.slots.len());
-        let mut taken = BTreeSet::new();
         if award.slots.len() > self.bidder.addresses_free() as usize {
             return Err(NackReason::NoAddress);
         }
+
+        let mut volumes_by_slot = volumes_by_slot.into_iter();
+        let mut claims = Vec::with_capacity(award.slots.len());
+        let mut taken = BTreeSet::new();
         for (copy, slot) in award.slots.iter().enumerate() {
             let start = (env.cx.draw() % 10_000) as u16;
             let network_of = self.network_owner_for(env, award, &slot.slot)?;
-            let doors = match award.container.network.is_unattached() {
-                true => Some(NetworkAllocation::default()),
-                false => self.bidder.doors(award.network_mode, &award.ports, start, &mut taken),
+            let network = if award.container.network.is_unattached() {
+                NetworkAllocation::default()
+            } else {
+                self.bidder.doors(award.network_mode, &award.ports, start, &mut taken).ok_or(NackReason::NoPort)?
             };
-            let mut claim = claim_for(env, award, slot, reservation.need_of(copy), doors.ok_or(NackReason::NoPort)?);
+            let mut claim = claim_for(env, award, slot, reservation.need_of(copy), network);
             claim.network_of = network_of;
-            let live = |id: &&ClaimId| self.bidder.claims.get(id).is_some_and(|mine| !mine.claim.state.has_ended());
+
+            // The task starts only after its victims and the obsolete users of its volumes have ended.
+            let live = |id: &&ClaimId| self.bidder.claims.get(id).is_some_and(|local| !local.claim.state.has_ended());
             claim.takes_over = reservation.victims.get(copy).into_iter().flatten().filter(live).copied().collect();
             let volumes = volumes_by_slot.next().unwrap_or_default();
             claim.takes_over.extend(self.obsolete_volume_users(env, &volumes, &award.app));
+
             let mut spec = TaskSpec { volumes, ..self.spec_for(env, award, &claim) };
             if let Some(launch) = award.launches.get(copy) {
                 claim.submission = launch.submission;
@@ -309,110 +349,17 @@ impl Agent {
         if volumes.is_empty() {
             return Vec::new();
         }
+
         let is_earlier =
             |of: &AppId| (&of.namespace, &of.name) == (&app.namespace, &app.name) && of.generation < app.generation;
         let is_gone = |of: &TaskId| of.app == *app && !knows_of(env, app, &of.service);
-        let has_one = |mine: &&LocalClaim| {
-            let held = mine.spec.iter().flat_map(|spec| spec.volumes.values());
-            !mine.claim.state.has_ended()
-                && (is_earlier(&mine.claim.task.app) || is_gone(&mine.claim.task))
+        let is_obsolete_user = |local: &&LocalClaim| {
+            let held = local.spec.iter().flat_map(|spec| spec.volumes.values());
+            !local.claim.state.has_ended()
+                && (is_earlier(&local.claim.task.app) || is_gone(&local.claim.task))
                 && held.into_iter().any(|id| volumes.values().any(|wanted| wanted == id))
         };
-        self.bidder.claims.values().filter(has_one).map(|mine| mine.claim.id).collect()
-    }
-
-    /// Builds the executor's task spec: the award's command, plus environment variables that identify the task and its
-    /// address.
-    pub(super) fn spec_for(&self, env: &Env, award: &Award, claim: &Claim) -> TaskSpec {
-        let mut environment = award.environment.clone();
-        let mut set = |name: String, value: String| {
-            environment.insert(name, value);
-        };
-        // A task with its own address listens on the container port. Any other task listens on the assigned host port.
-        let listens = |port: &PortBinding| if claim.address.is_some() { port.container } else { port.host };
-        for port in claim.ports.iter().filter(|port| port.container > 0) {
-            set(format!("RIALTO_PORT_{}", port.container), listens(port).to_string());
-        }
-        if claim.need.has_gpus() {
-            let none = Resources::default();
-            let own = claim.need.gpus(&none).map(|(name, _)| name.trim_start_matches(GPU_PREFIX));
-            set("RIALTO_GPUS".into(), own.collect::<Vec<_>>().join(","));
-        }
-        let owner = claim.network_of.and_then(|owner| self.bidder.claims.get(&owner));
-        let address = owner.map_or(claim.address, |owner| owner.claim.address);
-        let network =
-            &owner.and_then(|owner| owner.spec.as_ref()).map_or(&award.container, |spec| &spec.container).network;
-        let of_machine = || env.state.address_of(&env.cx.me()).filter(|_| !network.disabled);
-        let own = address.map(|address| address.to_string()).or_else(of_machine);
-        set("RIALTO_ADDRESS".into(), own.unwrap_or_else(|| "127.0.0.1".into()));
-        let route_ports = env.state.route_ports_of(claim);
-        if address.is_some()
-            && !route_ports.is_empty()
-            && let Some(ranges) = env.state.proxy_ranges(&env.cx.me())
-        {
-            set("RIALTO_PROXIES".into(), ranges);
-        }
-        set("RIALTO_MACHINE".into(), env.state.machine_name(&env.cx.me()));
-        set("RIALTO_NAMESPACE".into(), claim.task.app.namespace.clone());
-        set("RIALTO_APP".into(), claim.task.app.name.clone());
-        set("RIALTO_SERVICE".into(), claim.task.service.clone());
-        set("RIALTO_TASK".into(), claim.task.to_string());
-        let (run, index) = array::parts(&claim.task.slot);
-        set("RIALTO_TASK_INDEX".into(), index.to_string());
-        let count = if claim.of > 0 { claim.of } else { award.count.max(1) };
-        set("RIALTO_TASK_COUNT".into(), count.to_string());
-        if let Some(run) = run {
-            set("RIALTO_RUN_ID".into(), cron::run_id(&claim.task.app, &claim.task.service, run));
-        }
-        if let Some(instant) = array::instant(&claim.task.slot) {
-            set("RIALTO_SCHEDULED_AT".into(), rfc3339(instant));
-        }
-        super::gangs::join_gang(&mut environment, &claim.task.slot);
-        // A program opens the ports of a large range on demand, so readiness does not wait for them.
-        let tcp = claim.ports.iter().filter(|port| port.protocol == "tcp" && port.following == 0);
-        let mut spec = TaskSpec {
-            task: claim.task.clone(),
-            attempt: claim.attempt,
-            image: award.image.clone(),
-            image_digest: award.image_digest.clone(),
-            image_at: award.image_at.clone(),
-            pull: award.pull,
-            command: award.command.clone(),
-            environment,
-            limits: self.with_reservation(award.limits.clone(), claim),
-            // A sidecar's reservation is part of its owner's, so it does not tell the sidecar's weight. A system task
-            // has no reservation.
-            reserved_cpu_millis: match award.container.network.sidecar || award.container.options().has_system_mark() {
-                true => DEFAULT_CPU_MILLIS,
-                false => claim.need.as_ordinary().get(CPU_MILLIS),
-            },
-            container: self.permitted_container(env, &claim.task.app, &award.container),
-            grace_ms: award.grace_ms,
-            api: award.api,
-            stop_when_isolated_ms: award.stop_when_isolated_ms,
-            address,
-            network_of: claim.network_of,
-            drain_ms: award.drain_ms,
-            volumes: BTreeMap::new(),
-            takes: counted(&claim.need.as_ordinary()),
-            listens: tcp.map(listens).filter(|port| *port > 0).collect(),
-            deadline_ms: award.deadline_ms,
-            guard: award.guard,
-        };
-        for port in route_ports {
-            if !spec.listens.contains(&port) {
-                spec.listens.push(port);
-            }
-        }
-        if env.state.can_sleep(&claim.task.app, &claim.task.service) {
-            spec.container.set_options(build!(TaskOptions { eager_checks: true, ..spec.container.options().clone() }));
-        }
-        if let Some(first) = claim.ports.first() {
-            port_variable::assign(&mut spec, award.network_mode, &award.ports, listens(first));
-        }
-        let mut spec = for_replica(env, award, spec);
-        file_servers::resolve(env, &mut spec);
-        spec
+        self.bidder.claims.values().filter(is_obsolete_user).map(|local| local.claim.id).collect()
     }
 }
 
@@ -420,12 +367,18 @@ impl Agent {
 pub(super) fn has_too_many_volumes(env: &Env, solicit: &Solicit) -> Option<DeclineReason> {
     let new = solicit.volumes.iter().filter(|(name, _)| volumes::holder(env, name).is_none()).count();
     let is_full = new > 0 && new > volumes::volume_room(env, &solicit.app.namespace);
-    is_full.then(|| DeclineReason::Unsupported(format!("more than {}", volume_limit(&solicit.app.namespace))))
+    if !is_full {
+        return None;
+    }
+    Some(DeclineReason::Unsupported(format!("more than {}", volume_limit(&solicit.app.namespace))))
 }
 
 /// Declines a task that would create a block volume, if this machine cannot store a copy.
 fn decline_for_copies(env: &Env, solicit: &Solicit) -> Option<DeclineReason> {
-    let document = env.state.documents().get(&solicit.app).filter(|_| !solicit.volumes.is_empty())?;
+    if solicit.volumes.is_empty() {
+        return None;
+    }
+    let document = env.state.documents().get(&solicit.app)?;
     rules::unfit_for_copies(env, &solicit.app, &env.cx.me(), document.spec.services.get(&solicit.service)?)
 }
 
@@ -433,13 +386,17 @@ fn knows_of(env: &Env, app: &AppId, service: &str) -> bool {
     env.state.documents().get(app).is_some_and(|document| document.spec.services.contains_key(service))
 }
 
-fn claim_for(env: &mut Env, award: &Award, slot: &Slot, mut need: Resources, doors: NetworkAllocation) -> Claim {
-    let NetworkAllocation { address, ports } = doors;
+fn claim_for(env: &mut Env, award: &Award, slot: &Slot, mut need: Resources, network: NetworkAllocation) -> Claim {
+    let NetworkAllocation { address, ports } = network;
     let own = ports.iter().filter(|port| !port.ingress).map(PortBinding::host_ports);
-    reserved(own).for_each(|port| need.set(Resources::port(port), 1));
+    for port in reserved(own) {
+        need.set(Resources::port(port), 1);
+    }
+
     // The older of two duplicates survives. A clock that was set back must not make this claim the older one.
     let others = env.state.index().slots(&award.app, &award.service).and_then(|slots| slots.get(&slot.slot));
     let last = others.into_iter().flatten().map(|entry| entry.claim.accepted_at).max();
+
     Claim {
         id: new_claim_id(env),
         task: TaskId { app: award.app.clone(), service: award.service.clone(), slot: slot.slot.clone() },
@@ -472,50 +429,19 @@ pub(super) fn decline_unconfirmed(env: &Env, solicit: &Solicit) -> Option<Declin
     let document = env.state.documents().get(&solicit.app);
     let service = document.and_then(|document| document.spec.services.get(&solicit.service));
     let is_exclusive = !solicit.volumes.is_empty() || service.is_some_and(|service| service.guard().is_some());
-    is_exclusive
-        .then(|| DeclineReason::NoExecutor("its hardware changed and is not confirmed; see `rialto status`".into()))
-}
-
-/// Returns the device resources in `need`: everything except CPU, memory, disk and ports.
-fn counted(need: &Resources) -> BTreeMap<String, u64> {
-    let is_device =
-        |name: &str| !matches!(name, CPU_MILLIS | MEMORY_BYTES | DISK_BYTES) && !name.starts_with(PORT_PREFIX);
-    need.0.iter().filter(|(name, _)| is_device(name)).map(|(name, amount)| (name.clone(), *amount)).collect()
+    if !is_exclusive {
+        return None;
+    }
+    Some(DeclineReason::NoExecutor("its hardware changed and is not confirmed; see `rialto status`".into()))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
-
     use super::*;
     use crate::base::ids::ChangeId;
     use crate::brain::test_support::{app, founder};
     use crate::event::{Event, TaskReport};
     use crate::model::{Container, Volume};
-
-    #[test]
-    fn port_variable_comes_from_the_spec_unless_the_task_must_listen_on_a_picked_port() {
-        let brain = founder();
-        let port = PortBinding { container: 80, host: 20_001, ..PortBinding::default() };
-        for (own, address, expected) in [
-            ("", Some(Ipv4Addr::LOCALHOST), "80"),
-            ("3000", Some(Ipv4Addr::LOCALHOST), "3000"),
-            ("", None, "20001"),
-            ("3000", None, "20001"),
-        ] {
-            let entry = crate::model::PortSpec { container: 80, ..Default::default() };
-            let mut award = Award { ports: vec![entry], ..Award::default() };
-            if !own.is_empty() {
-                award.environment.insert("PORT".into(), own.into());
-            }
-            let claim = Claim { ports: vec![port.clone()], address, ..Claim::default() };
-            assert_eq!(
-                brain.agent.spec_for(&brain.env, &award, &claim).environment["PORT"],
-                expected,
-                "{own}, {address:?}"
-            );
-        }
-    }
 
     #[test]
     fn award_is_rejected_if_it_needs_privileges_that_the_machine_forbids() {

@@ -1,6 +1,7 @@
 //! The agent: this machine's side of scheduling. It bids for tasks, claims them and follows them to their end.
 //!
 //! - `claims`: bids, and turns awards into durable claims.
+//! - `task_spec`: builds the spec and the environment of a claim's task.
 //! - `live_changes`: applies the changes to a service that need no restart.
 //! - `resize`: changes the size of running tasks in place.
 //! - `replicas`: gives each task its own volumes, variables and names, and each volume one writer per slot.
@@ -77,6 +78,7 @@ mod spare;
 mod start_rate;
 mod stop;
 mod switches;
+mod task_spec;
 mod tasks;
 mod tied;
 mod traffic;

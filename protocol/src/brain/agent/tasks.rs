@@ -48,7 +48,8 @@ impl Agent {
     }
 
     pub(in crate::brain) fn write_claim(&mut self, env: &mut Env, claim: &Claim, urgency: Urgency) {
-        let (claim, is_framework) = (Arc::new(claim.clone()), claim.task.app.is_framework());
+        let is_framework = claim.task.app.is_framework();
+        let claim = Arc::new(claim.clone());
         if is_framework {
             self.bundles.note_end(env, &claim);
         }
@@ -92,6 +93,8 @@ impl Agent {
         let ended = report.is_end();
         self.rebuild_spec(env, &id);
         self.attribute_kill(env, id, &mut report);
+
+        // A claim that has ended stays ended, so its container must not run.
         if self.claim(&id).is_some_and(|claim| claim.state.has_ended()) {
             if !ended {
                 env.cx.emit(Effect::Stop { claim: id, grace_ms: 0 });
@@ -101,69 +104,18 @@ impl Agent {
         let Some(mine) = self.bidder.claims.get_mut(&id) else {
             return self.stray(env, id, ended);
         };
+
         mine.started = true;
-        let stopping = mine.claim.state == ClaimState::Stopping;
-        let stopped = mine.stopped();
         let before = mine.claim.clone();
-        if let TaskReport::Running { started_at, .. } = &report {
-            mine.runs(env.cx.now(), *started_at);
+        if matches!(report, TaskReport::Exited { oom_killed: true, .. }) && !before.oom_killed {
+            self.oom_kills.count += 1;
         }
+        let urgency = apply_report(env, mine, report);
+
         let claim = &mut mine.claim;
-        let urgency = match report {
-            TaskReport::Starting => {
-                if claim.state == ClaimState::Accepted {
-                    claim.state = ClaimState::Starting;
-                }
-                Urgency::Ordinary
-            }
-            TaskReport::Running { image_digest, started_at, health, ailment } => {
-                match (claim.health, health) {
-                    _ if stopping && ailment.as_deref() == Some(HANGS) => {
-                        env.note_in(&claim.task.app.namespace, "stop-order", claim.task.to_string(), HANGS);
-                    }
-                    // Keep the stop reason, which is more informative.
-                    _ if stopping => {}
-                    // A daemon that has just started has no check output yet, so keep the earlier reason.
-                    (_, Health::Unhealthy) => claim.reason = ailment.map(unhealthy_reason).or(claim.reason.take()),
-                    (Health::Unhealthy, _) => claim.reason = None,
-                    _ => {}
-                }
-                claim.health = health;
-                claim.image_digest = image_digest.or(claim.image_digest.take());
-                claim.started_at = Some(started_at);
-                if !stopping {
-                    claim.state = ClaimState::Running;
-                }
-                // Requests may be waiting for the task.
-                if env.state.can_sleep(&claim.task.app, &claim.task.service) { Urgency::Now } else { Urgency::Urgent }
-            }
-            TaskReport::Exited { exit_code, oom_killed, ended_at } => {
-                // A task that was stopped before it started gets no start time.
-                claim.started_at = claim.started_at.or((!stopping).then_some(ended_at));
-                self.oom_kills.count += u64::from(oom_killed && !claim.oom_killed);
-                (claim.exit_code, claim.oom_killed, claim.ended_at) = (Some(exit_code), oom_killed, Some(ended_at));
-                claim.state = if stopping { stopped } else { ClaimState::Exited };
-                if mine.stopping == Some(StopReason::Overdue) {
-                    (claim.state, claim.exit_code) = (ClaimState::Exited, Some(failure_code(claim)));
-                }
-                Urgency::Now
-            }
-            TaskReport::Expired { exit_code, ended_at } => {
-                super::leases::expired(claim, exit_code, ended_at);
-                if stopping {
-                    claim.state = stopped;
-                }
-                Urgency::Now
-            }
-            TaskReport::Failed { reason } => {
-                claim.ended_at = Some(env.cx.now().wall);
-                claim.state = if stopping { stopped } else { ClaimState::Failed };
-                claim.reason = Some(reason);
-                Urgency::Now
-            }
-        };
         if ended {
-            if !stopping && claim.state == ClaimState::Exited && claim.health == Health::Unhealthy {
+            let was_stopping = before.state == ClaimState::Stopping;
+            if !was_stopping && claim.state == ClaimState::Exited && claim.health == Health::Unhealthy {
                 // The exit status is more informative than the last health check.
                 claim.reason = None;
             }
@@ -173,6 +125,7 @@ impl Agent {
         if claim == before {
             return;
         }
+
         self.count_start(env, before.state, &claim);
         if claim.state == ClaimState::Running && before.state != ClaimState::Running {
             self.invite_guests(env, &claim);
@@ -206,7 +159,9 @@ impl Agent {
         let freed = self.bidder.ended(&claim.id);
         self.order.held.remove(&claim.id);
         self.awaited.remove(&claim.id);
-        self.evictions.count += u64::from(claim.state == ClaimState::Preempted && claim.need.is_spare());
+        if claim.state == ClaimState::Preempted && claim.need.is_spare() {
+            self.evictions.count += 1;
+        }
         if claim.state == ClaimState::Exited {
             self.turns.exited_ms = Some(env.cx.now().ms);
         }
@@ -217,6 +172,7 @@ impl Agent {
         self.rights_freed(env, &claim.task.app.namespace);
         let local = Local { key: spec_key(&claim.id), value: None };
         env.cx.write_local(local, Urgency::Ordinary);
+
         let text = match (claim.state, claim.exit_code) {
             (ClaimState::Failed, _) => format!("failed: {}", claim.reason.as_deref().unwrap_or("no reason given")),
             (ClaimState::Superseded, _) => superseded_text(env, claim),
@@ -224,7 +180,8 @@ impl Agent {
             (state, Some(code)) => format!("{} with code {code}", state.word()),
             (state, None) => state.word().to_string(),
         };
-        let (namespace, what) = (&claim.task.app.namespace, claim.state.word());
+        let namespace = &claim.task.app.namespace;
+        let what = claim.state.word();
         if claim.task.app.is_framework() && claim.exit_code == Some(0) {
             // A framework gets its own events, and its successful tasks would flood the log.
         } else if env.stays_confined(claim) {
@@ -232,7 +189,10 @@ impl Agent {
         } else {
             env.note_in(namespace, what, claim.task.to_string(), text);
         }
-        freed.iter().for_each(|successor| self.start_if_due(&mut env.cx, &env.state, successor));
+
+        for successor in &freed {
+            self.start_if_due(&mut env.cx, &env.state, successor);
+        }
         if !claim.task.app.is_framework() {
             self.expect_surplus(env.cx.now().ms);
         }
@@ -251,7 +211,8 @@ impl Agent {
         let own: Vec<Claim> = env.state.index().claims_of(&env.cx.me()).map(|claim| Claim::clone(claim)).collect();
         for claim in own {
             let spec = local.get(&spec_key(&claim.id)).and_then(|bytes| decode::<TaskSpec>(bytes).ok());
-            let (id, has_run) = (claim.id, claim.state > ClaimState::Starting || claim.fence.is_some());
+            let id = claim.id;
+            let has_run = claim.state > ClaimState::Starting || claim.fence.is_some();
             if claim.state.has_ended() {
                 self.rest_address(env, &claim);
             }
@@ -260,6 +221,7 @@ impl Agent {
                 self.rebuild_spec(env, &id);
             }
         }
+
         self.bidder.recount_inherited();
         self.restore_bundles(env);
         self.restore_rights(env, local);
@@ -279,6 +241,7 @@ impl Agent {
         self.resizes.due_ms = Some(env.cx.now().ms);
         self.inject_revival(env);
         self.update_availability(drains(env));
+
         let open: Vec<ClaimId> =
             self.bidder.claims.values().filter(|m| !m.claim.state.has_ended()).map(|m| m.claim.id).collect();
         let is_confirmed = env.changed_hardware().is_none();
@@ -295,6 +258,7 @@ impl Agent {
                 }
                 continue;
             }
+
             // A task that held its lease may have run, and must not run again under the same lease.
             let has_volumes = |spec: &Arc<TaskSpec>| {
                 spec.volumes.values().all(|volume| is_confirmed && volumes::is_mounted_here(env, volume))
@@ -314,9 +278,11 @@ impl Agent {
                 self.start_if_due(&mut env.cx, &env.state, &id);
                 continue;
             }
+
             mine.claim.state = if state == ClaimState::Stopping { mine.stopped() } else { ClaimState::Failed };
             if mine.stopping == Some(StopReason::Overdue) {
-                (mine.claim.state, mine.claim.exit_code) = (ClaimState::Exited, Some(failure_code(&mine.claim)));
+                mine.claim.state = ClaimState::Exited;
+                mine.claim.exit_code = Some(failure_code(&mine.claim));
             }
             mine.claim.ended_at = Some(env.cx.now().wall);
             if may_have_run {
@@ -339,6 +305,77 @@ impl Agent {
                 claim.state = ClaimState::Running;
                 self.write_claim(env, &claim, Urgency::Ordinary);
             }
+        }
+    }
+}
+
+/// Updates a claim that has not ended from the executor's report. Returns how soon the claim must be written.
+fn apply_report(env: &mut Env, local: &mut LocalClaim, report: TaskReport) -> Urgency {
+    let is_stopping = local.claim.state == ClaimState::Stopping;
+    let stopped_state = local.stopped();
+    if let TaskReport::Running { started_at, .. } = &report {
+        local.runs(env.cx.now(), *started_at);
+    }
+
+    let claim = &mut local.claim;
+    match report {
+        TaskReport::Starting => {
+            if claim.state == ClaimState::Accepted {
+                claim.state = ClaimState::Starting;
+            }
+            Urgency::Ordinary
+        }
+        TaskReport::Running { image_digest, started_at, health, ailment } => {
+            if is_stopping {
+                // Keep the stop reason, which is more informative.
+                if ailment.as_deref() == Some(HANGS) {
+                    env.note_in(&claim.task.app.namespace, "stop-order", claim.task.to_string(), HANGS);
+                }
+            } else if health == Health::Unhealthy {
+                // A daemon that has just started has no check output yet, so keep the earlier reason.
+                claim.reason = ailment.map(unhealthy_reason).or(claim.reason.take());
+            } else if claim.health == Health::Unhealthy {
+                claim.reason = None;
+            }
+
+            claim.health = health;
+            claim.image_digest = image_digest.or(claim.image_digest.take());
+            claim.started_at = Some(started_at);
+            if !is_stopping {
+                claim.state = ClaimState::Running;
+            }
+
+            // Requests may be waiting for the task.
+            if env.state.can_sleep(&claim.task.app, &claim.task.service) { Urgency::Now } else { Urgency::Urgent }
+        }
+        TaskReport::Exited { exit_code, oom_killed, ended_at } => {
+            // A task that was stopped before it started gets no start time.
+            if !is_stopping {
+                claim.started_at.get_or_insert(ended_at);
+            }
+            claim.exit_code = Some(exit_code);
+            claim.oom_killed = oom_killed;
+            claim.ended_at = Some(ended_at);
+            claim.state = if is_stopping { stopped_state } else { ClaimState::Exited };
+
+            if local.stopping == Some(StopReason::Overdue) {
+                claim.state = ClaimState::Exited;
+                claim.exit_code = Some(failure_code(claim));
+            }
+            Urgency::Now
+        }
+        TaskReport::Expired { exit_code, ended_at } => {
+            super::leases::expired(claim, exit_code, ended_at);
+            if is_stopping {
+                claim.state = stopped_state;
+            }
+            Urgency::Now
+        }
+        TaskReport::Failed { reason } => {
+            claim.ended_at = Some(env.cx.now().wall);
+            claim.state = if is_stopping { stopped_state } else { ClaimState::Failed };
+            claim.reason = Some(reason);
+            Urgency::Now
         }
     }
 }
