@@ -83,8 +83,21 @@ pub(super) struct Attempt {
 
 impl Attempt {
     fn start(&mut self, env: &mut Env, id: MoveId, job: Job, transfer: Transfer) {
-        (self.transfer, self.job, self.progressed_ms) = (Some(id), Some((job, env.cx.now().ms, None)), env.cx.now().ms);
+        let now_ms = env.cx.now().ms;
+        self.transfer = Some(id);
+        self.job = Some((job, now_ms, None));
+        self.progressed_ms = now_ms;
         env.cx.hold(Effect::Transfer { id, transfer });
+    }
+
+    /// Fails if the current wait has lasted too long. `awaited` describes what it is for, if there is one.
+    fn check_wait(&self, now_ms: u64, awaited: Option<String>) -> Result<(), String> {
+        if let Some(awaited) = awaited
+            && now_ms > self.since_ms + WAIT_MS
+        {
+            return Err(format!("it waited {} minutes for {awaited}", WAIT_MS / 60_000));
+        }
+        Ok(())
     }
 
     /// Deletes a plain volume's directory. Returns whether that is done. A failure leaves it for the user.
@@ -187,13 +200,14 @@ impl Copies {
         attempt: &mut Attempt,
         record: &Conversion,
     ) -> Result<(), String> {
-        let (me, now, id, ties) = (env.cx.me(), env.cx.now().ms, work.volume.id, &work.demand.ties);
+        let id = work.volume.id;
         if attempt.transfer != Some(record.transfer) {
             return Err("the peer restarted".into());
         }
         if !work.is_mounted(env, attempt, record)? {
             return Ok(());
         }
+
         if let Some(size) = work.outgrown_size(env, attempt, record) {
             if work.declared.size > 0 {
                 return Err(format!("its data does not fit in {}; raise its size", amount(DISK_BYTES, size)));
@@ -202,66 +216,69 @@ impl Copies {
             abandon(env, &id, attempt, record, "its data needs more than the default size", 0);
             return Ok(());
         }
-        match attempt.job.take() {
-            Some((job, began_ms, None)) if now < attempt.progressed_ms + STUCK_MS => {
-                attempt.job = Some((job, began_ms, None));
-                return Ok(());
-            }
-            Some((.., None)) => return Err(format!("the copy made no progress for {} minutes", STUCK_MS / 60_000)),
-            Some((.., Some(Err(reason)))) => return Err(reason),
-            Some((Job::LastPass, ..)) => {
-                attempt.start(env, record.transfer, Job::Check, Transfer::Check { copies: vec![record.to] });
-                return Ok(());
-            }
-            Some((Job::Check, ..)) => {
-                work.commit(env, agent, attempt, record);
-                return Ok(());
-            }
-            Some((_, began_ms, _)) => {
-                (attempt.passes, attempt.passed_ms, attempt.since_ms) = (attempt.passes + 1, began_ms, now)
-            }
-            None => {}
+
+        let is_idle = work.follow_job(env, agent, attempt, record)?;
+        if !is_idle {
+            return Ok(());
         }
-        let pass = |is_last| Transfer::Copy { to: me, volumes: vec![id], is_last };
-        let awaited;
         if record.phase == ConversionPhase::Copying {
-            let users = users_of(agent, &id, ties);
-            let is_sibling_behind =
-                ties.volumes.iter().filter_map(|name| volumes::holder(env, name)).any(|(_, other)| {
-                    let is_running = volumes::conversion_of(env, &other.name).is_some_and(Conversion::is_running);
-                    is_running && self.attempts.get(&other.id).is_some_and(|other| other.passes == 0)
-                });
-            if !users.is_empty() && attempt.passes > 0 && (is_sibling_behind || work.awaits_turn(env, &users)) {
-                attempt.since_ms = now;
-                return Ok(());
-            }
-            awaited = unfinished_work(env, &users).or_else(|| work.other_copies(env));
-            let awaits_replicas = now < attempt.since_ms + REPLICAS_MS && has_replicas_down(env, &users);
-            let is_stale = attempt.passes < PASSES_MAX && now > attempt.passed_ms + LONG_PASS_MS;
-            let is_ready = awaited.is_none() && !awaits_replicas;
-            if !users.is_empty() && (attempt.passes == 0 || is_ready && is_stale) {
-                if self.attempts.values().filter(|other| matches!(other.job, Some((Job::Pass, ..)))).count()
-                    < TRANSFERS_MAX
-                {
-                    attempt.start(env, record.transfer, Job::Pass, pass(false));
-                }
-                attempt.since_ms = now;
-                return Ok(());
-            }
-            if is_ready {
-                write_conversion(env, &id, Some(&Conversion { phase: ConversionPhase::Stopping, ..record.clone() }));
-                attempt.since_ms = now;
-            }
-        } else {
-            awaited = stop_users(env, agent, &id, ties, Cause::Conversion);
-            if awaited.is_none() {
-                attempt.start(env, record.transfer, Job::LastPass, pass(true));
-            }
+            return self.advance_copying(env, agent, work, attempt, record);
         }
-        match awaited.filter(|_| now > attempt.since_ms + WAIT_MS) {
-            Some(awaited) => Err(format!("it waited {} minutes for {awaited}", WAIT_MS / 60_000)),
-            None => Ok(()),
+
+        let awaited = stop_users(env, agent, &id, &work.demand.ties, Cause::Conversion);
+        if awaited.is_none() {
+            let transfer = Transfer::Copy { to: env.cx.me(), volumes: vec![id], is_last: true };
+            attempt.start(env, record.transfer, Job::LastPass, transfer);
         }
+        attempt.check_wait(env.cx.now().ms, awaited)
+    }
+
+    /// Starts another pass while the tasks run, or moves on to stopping them. An error is the reason for a failure.
+    fn advance_copying(
+        &self,
+        env: &mut Env,
+        agent: &Agent,
+        work: &Work<'_>,
+        attempt: &mut Attempt,
+        record: &Conversion,
+    ) -> Result<(), String> {
+        let now_ms = env.cx.now().ms;
+        let id = work.volume.id;
+        let ties = &work.demand.ties;
+        let users = users_of(agent, &id, ties);
+
+        // After its first pass, a volume waits for the first pass of the volumes tied to it, and for earlier replicas.
+        let is_sibling_behind = ties.volumes.iter().filter_map(|name| volumes::holder(env, name)).any(|(_, other)| {
+            let is_running = volumes::conversion_of(env, &other.name).is_some_and(Conversion::is_running);
+            is_running && self.attempts.get(&other.id).is_some_and(|other| other.passes == 0)
+        });
+        if !users.is_empty() && attempt.passes > 0 && (is_sibling_behind || work.awaits_turn(env, &users)) {
+            attempt.since_ms = now_ms;
+            return Ok(());
+        }
+
+        let awaited = unfinished_work(env, &users).or_else(|| work.other_copies(env));
+        let awaits_replicas = now_ms < attempt.since_ms + REPLICAS_MS && has_replicas_down(env, &users);
+        let is_ready = awaited.is_none() && !awaits_replicas;
+
+        // The tasks are down during the last pass, so the earlier ones must leave it few changes.
+        let is_stale = attempt.passes < PASSES_MAX && now_ms > attempt.passed_ms + LONG_PASS_MS;
+        let needs_pass = attempt.passes == 0 || (is_ready && is_stale);
+        if !users.is_empty() && needs_pass {
+            let running = self.attempts.values().filter(|other| matches!(other.job, Some((Job::Pass, ..)))).count();
+            if running < TRANSFERS_MAX {
+                let transfer = Transfer::Copy { to: env.cx.me(), volumes: vec![id], is_last: false };
+                attempt.start(env, record.transfer, Job::Pass, transfer);
+            }
+            attempt.since_ms = now_ms;
+            return Ok(());
+        }
+
+        if is_ready {
+            write_conversion(env, &id, Some(&Conversion { phase: ConversionPhase::Stopping, ..record.clone() }));
+            attempt.since_ms = now_ms;
+        }
+        attempt.check_wait(now_ms, awaited)
     }
 }
 
@@ -360,6 +377,45 @@ impl Work<'_> {
             _ if report.is_mounted || is_new => Ok(report.is_mounted),
             (_, Some(reason)) => Err(format!("its copy is not mounted: {reason}")),
             _ => Err("its copy is not mounted".into()),
+        }
+    }
+
+    /// Acts on the state of the driver's job. The last pass leads to the check, and the check to the commit. Returns
+    /// whether the conversion is idle, so that the caller chooses its next step. Fails if the job failed or is stuck.
+    fn follow_job(
+        &self,
+        env: &mut Env,
+        agent: &mut Agent,
+        attempt: &mut Attempt,
+        record: &Conversion,
+    ) -> Result<bool, String> {
+        let now_ms = env.cx.now().ms;
+        let Some((job, began_ms, result)) = attempt.job.take() else { return Ok(true) };
+
+        let Some(result) = result else {
+            if now_ms >= attempt.progressed_ms + STUCK_MS {
+                return Err(format!("the copy made no progress for {} minutes", STUCK_MS / 60_000));
+            }
+            attempt.job = Some((job, began_ms, None));
+            return Ok(false);
+        };
+        result?;
+
+        match job {
+            Job::LastPass => {
+                attempt.start(env, record.transfer, Job::Check, Transfer::Check { copies: vec![record.to] });
+                Ok(false)
+            }
+            Job::Check => {
+                self.commit(env, agent, attempt, record);
+                Ok(false)
+            }
+            Job::Pass | Job::Delete => {
+                attempt.passes += 1;
+                attempt.passed_ms = began_ms;
+                attempt.since_ms = now_ms;
+                Ok(true)
+            }
         }
     }
 
