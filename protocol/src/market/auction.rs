@@ -73,10 +73,14 @@ impl Auction {
     /// single run it is enough that half have, and one can start immediately.
     pub fn is_ripe(&self) -> bool {
         let answers = self.bids.len() + self.declines.len();
-        let ready = self.bids.values().any(|bid| bid.count as usize >= self.slots.len() && bid.start_estimate_ms == 0);
-        let ready = ready && self.bids.values().any(|bid| bid.cost.is_none());
-        let all = || self.asked.iter().all(|peer| self.has_answered(peer) || self.late.contains(peer));
-        (self.alone && ready && 2 * answers >= self.asked.len()) || all()
+        let half_have_answered = 2 * answers >= self.asked.len();
+        let starts_all_now = |bid: &Bid| bid.count as usize >= self.slots.len() && bid.start_estimate_ms == 0;
+        let can_start = self.bids.values().any(starts_all_now) && self.bids.values().any(|bid| bid.cost.is_none());
+        if self.alone && can_start && half_have_answered {
+            return true;
+        }
+
+        self.asked.iter().all(|peer| self.has_answered(peer) || self.late.contains(peer))
     }
 
     /// Shortens the deadline after a response, if further responses cannot change the decision or only stragglers
@@ -84,6 +88,7 @@ impl Auction {
     pub fn close_early(&mut self, now_ms: u64) {
         // The deadline may have been extended for the machine that has just responded.
         self.deadline_ms = self.deadline_ms.min(now_ms.max(self.round_ms + BIDS_MS));
+
         if self.is_ripe() {
             self.deadline_ms = now_ms;
         } else if self.has_enough() {
@@ -112,18 +117,21 @@ impl Auction {
     pub(crate) fn next_round_within(&mut self, now_ms: u64, within_ms: u64) -> Vec<PeerId> {
         let fits = |bid: &&Bid| bid.count > 0 && (self.over_others || bid.cost.is_none());
         let room = || self.bids.values().filter(fits).map(|bid| bid.count as usize);
-        let is_enough = match self.alone || self.solicit.gang {
-            true => room().sum::<usize>() >= self.slots.len(),
-            false => room().count() >= self.slots.len().max(self.choices()).min(self.wanted),
+        let is_enough = if self.alone || self.solicit.gang {
+            room().sum::<usize>() >= self.slots.len()
+        } else {
+            room().count() >= self.slots.len().max(self.choices()).min(self.wanted)
         };
         if is_enough || now_ms >= self.begun_ms + LAST_ROUND_MS.max(within_ms) {
             return Vec::new();
         }
+
         let others: Vec<PeerId> = self.next.drain(..self.wanted.min(self.next.len())).collect();
         if !others.is_empty() {
             self.late = self.asked.iter().filter(|peer| !self.has_answered(peer)).copied().collect();
             self.asked.extend(&others);
-            (self.round_ms, self.deadline_ms) = (now_ms, now_ms + BIDS_MS);
+            self.round_ms = now_ms;
+            self.deadline_ms = now_ms + BIDS_MS;
         }
         others
     }
@@ -184,9 +192,7 @@ impl Candidate {
         let gpus = capacity.has_gpus();
         Self { peer, fits, crowd: Vec::new(), free: free_share(capacity, used), gpus, image: true, stale: false }
     }
-}
 
-impl Candidate {
     /// The sort key, with the best machines first.
     fn order(&self) -> (bool, bool, &[u32], bool, u64, PeerId) {
         (self.fits == 0, self.stale, &self.crowd, !self.image, u64::MAX - self.free, self.peer)
@@ -215,13 +221,17 @@ pub fn wanted(count: u32, need: &Resources) -> usize {
 pub fn wanted_for_all(candidates: &[Candidate], count: u32, need: &Resources) -> usize {
     let mut room: Vec<u32> = candidates.iter().map(|candidate| candidate.fits).collect();
     room.sort_unstable();
+
     let mut left = 2 * u64::from(count);
-    let needed = room.iter().rev().take_while(|fits| {
-        let more = left > 0;
-        left = left.saturating_sub(u64::from(**fits));
-        more
-    });
-    needed.count().clamp(wanted(count, need), GANG_ASKED_MAX)
+    let mut machines: usize = 0;
+    for fits in room.into_iter().rev() {
+        if left == 0 {
+            break;
+        }
+        left = left.saturating_sub(u64::from(fits));
+        machines += 1;
+    }
+    machines.clamp(wanted(count, need), GANG_ASKED_MAX)
 }
 
 /// Chooses the machines to ask, in order. Each round asks the next `wanted` of them.
@@ -248,19 +258,18 @@ fn sample_spread(mut candidates: Vec<Candidate>, wanted: usize, mut draw: impl F
     candidates.order_by(|a, b| a.order().cmp(&b.order()));
     let fit = candidates.iter().filter(|candidate| candidate.fits > 0 && !candidate.stale).count();
     let best = fit.max(wanted).min(4 * wanted).min(candidates.len());
+
     let mut rest = candidates.split_off(best);
     rest.retain(|candidate| candidate.fits > 0);
-    let some = ASKED_MAX.saturating_sub(best).min(rest.len());
-    for at in 0..some {
-        let other = at + (draw() % (rest.len() - at) as u64) as usize;
-        rest.swap(at, other);
-    }
-    rest.truncate(some);
+    keep_random(&mut rest, ASKED_MAX.saturating_sub(best), &mut draw);
+
+    // The first round asks a random `wanted` of the best. The others are left for later rounds.
     let mut others = Vec::new();
     while candidates.len() > wanted {
         let at = (draw() % candidates.len() as u64) as usize;
         others.push(candidates.remove(at));
     }
+
     // The machines removed last survived the sampling longest, so they come first.
     let others = others.into_iter().rev().filter(|other| other.fits > 0);
     let chosen = candidates.into_iter().chain(others).chain(rest);
@@ -275,24 +284,37 @@ fn sample_packed(
     cost: impl Fn(&PeerId) -> i64,
     mut draw: impl FnMut() -> u64,
 ) -> Vec<PeerId> {
-    let mut fit: Vec<Candidate> = candidates.extract_if(.., |c| c.fits > 0 && !c.stale).collect();
-    let weighed = SCORED_MAX.max(wanted);
-    for at in 0..fit.len().min(weighed) {
-        let other = at + (draw() % (fit.len() - at) as u64) as usize;
-        fit.swap(at, other);
-    }
-    fit.truncate(weighed);
-    fit.order_by_cached_key(|c| (c.crowd.clone(), !c.image, if c.gpus { cost(&c.peer) } else { -(c.free as i64) }));
+    let mut fit: Vec<Candidate> =
+        candidates.extract_if(.., |candidate| candidate.fits > 0 && !candidate.stale).collect();
+    keep_random(&mut fit, SCORED_MAX.max(wanted), &mut draw);
+    fit.order_by_cached_key(|candidate| {
+        let cost = if candidate.gpus { cost(&candidate.peer) } else { -(candidate.free as i64) };
+        (candidate.crowd.clone(), !candidate.image, cost)
+    });
+
     let mut order: Vec<PeerId> = Vec::with_capacity(ASKED_MAX);
     while !fit.is_empty() && order.len() < ASKED_MAX.max(wanted) {
-        let even = u128::from(draw());
-        let at = (((even * even) >> 64) * fit.len() as u128) >> 64;
+        // Both values are fractions of 2^64.
+        let uniform = u128::from(draw());
+        let squared = (uniform * uniform) >> 64;
+        let at = (squared * fit.len() as u128) >> 64;
         order.push(fit.remove(at as usize).peer);
     }
+
+    // The machines that appear full or stale only make up the number.
     candidates.order_by(|a, b| a.order().cmp(&b.order()));
     let missing = wanted.saturating_sub(order.len());
     order.extend(candidates.into_iter().take(missing).map(|candidate| candidate.peer));
     order
+}
+
+/// Keeps at most `count` random candidates, in random order.
+fn keep_random(candidates: &mut Vec<Candidate>, count: usize, mut draw: impl FnMut() -> u64) {
+    for at in 0..count.min(candidates.len()) {
+        let other = at + (draw() % (candidates.len() - at) as u64) as usize;
+        candidates.swap(at, other);
+    }
+    candidates.truncate(count);
 }
 
 /// Assigns slots to bids.
@@ -310,28 +332,31 @@ pub fn decide<'a>(
     let key = |crowd: &SpreadCounts, peer: &PeerId, bid: &Bid| {
         (bid.cost, crowd.at(peer, labels(peer)), bid.start_estimate_ms, Reverse(bid.score), *peer)
     };
-    let mut awards: BTreeMap<PeerId, (BidId, Vec<Slot>)> = BTreeMap::new();
+
     // A priority queue with lazy updates. Assigning a slot changes the keys of all machines in its failure domain, so
     // an entry whose key is out of date when it is popped is reinserted.
     let open = bids.iter().filter(|(_, bid)| bid.count > 0);
-    let mut order: BTreeMap<_, &Bid> = open.map(|(peer, bid)| (key(&crowd, peer, bid), bid)).collect();
+    let mut queue: BTreeMap<_, &Bid> = open.map(|(peer, bid)| (key(&crowd, peer, bid), bid)).collect();
+
+    let mut awards: BTreeMap<PeerId, (BidId, Vec<Slot>)> = BTreeMap::new();
     for slot in slots {
-        let chosen = loop {
-            let Some((held, bid)) = order.pop_first() else { return awards };
-            let (.., peer) = held;
-            let now = key(&crowd, &peer, bid);
-            if now == held {
+        let (peer, bid) = loop {
+            let Some((queued_key, bid)) = queue.pop_first() else { return awards };
+            let (.., peer) = queued_key;
+            let current_key = key(&crowd, &peer, bid);
+            if current_key == queued_key {
                 break (peer, bid);
             }
-            order.insert(now, bid);
+            queue.insert(current_key, bid);
         };
-        let (peer, bid) = chosen;
+
         let (_, given) = awards.entry(peer).or_insert_with(|| (bid.bid, Vec::new()));
         given.push(slot.clone());
-        let more = (given.len() as u32) < bid.count;
         crowd.add(&peer, labels(&peer));
-        if more {
-            order.insert(key(&crowd, &peer, bid), bid);
+
+        let has_room = (given.len() as u32) < bid.count;
+        if has_room {
+            queue.insert(key(&crowd, &peer, bid), bid);
         }
     }
     awards
@@ -343,8 +368,9 @@ pub fn summary(declines: &BTreeMap<PeerId, DeclineReason>) -> Vec<String> {
     for reason in declines.values() {
         *counts.entry(reason).or_default() += 1;
     }
+
     let mut counts: Vec<_> = counts.into_iter().collect();
-    counts.order_by_key(|(_, count)| std::cmp::Reverse(*count));
+    counts.order_by_key(|(_, count)| Reverse(*count));
     counts.into_iter().take(8).map(|(reason, count)| format!("{count} × {reason}")).collect()
 }
 

@@ -44,6 +44,8 @@ pub const RESERVATION_MS: u64 = 3_000;
 pub const GANG_RESERVATION_MS: u64 = 10_000;
 /// The lifetime of the reservation for an unsolicited offer, in ms.
 pub const OFFER_MS: u64 = 500;
+/// The start estimate in the bid of a machine that lacks the image, in ms.
+const PULL_ESTIMATE_MS: u64 = 2_000;
 /// The maximum number of copies in one bid.
 const COUNT_MAX: u32 = 4_096;
 /// The maximum number of concurrent reservations. Further solicitations get no bid.
@@ -76,14 +78,18 @@ impl Reservation {
     /// The resources of the copy with this zero-based index.
     pub fn need_of(&self, copy: usize) -> Resources {
         let mut need = self.need.clone();
-        self.gpus.get(copy).into_iter().for_each(|gpus| need.add(gpus));
+        if let Some(gpus) = self.gpus.get(copy) {
+            need.add(gpus);
+        }
         need
     }
 
     /// The total resources of the first `copies` copies.
     fn need_of_all(&self, copies: usize) -> Resources {
         let mut all = Resources::default();
-        (0..copies).for_each(|copy| all.add(&self.need_of(copy)));
+        for copy in 0..copies {
+            all.add(&self.need_of(copy));
+        }
         all
     }
 }
@@ -216,13 +222,18 @@ impl Bidder {
         if let Some(again) = self.repeated_bid(steward, solicit, images) {
             return again;
         }
+
         let decline = |reason| BidResponse::Decline(Decline { auction: solicit.auction, reason });
         let most = match self.max_copies(solicit, images) {
             Ok(most) => most,
             Err(reason) => return decline(reason),
         };
+
+        // `taken` is all that a new bid cannot use. `used` leaves out what is only set aside: the reservations of
+        // open bids, the hold, and the earmarks of other services.
         let earmarked = self.earmarked(|task| task.app != solicit.app || task.service != solicit.service);
-        let (mut used, mut taken) = (self.withheld(), self.taken());
+        let mut used = self.withheld();
+        let mut taken = self.taken();
         if self.has_earmark(&solicit.app, &solicit.service) {
             // The old task may have been stopped for this replacement, so memory that is in use must not keep it out.
             let in_use = Resources::of(0, self.memory_in_use());
@@ -231,26 +242,29 @@ impl Bidder {
         }
         used.add(&self.used());
         taken.add(&earmarked);
+
         let count = self.capacity.copies(&taken, &solicit.need, most);
+        let may_fit_later = || self.capacity.copies(&used, &solicit.need, 1) > 0;
         if self.reservations.len() < RESERVATIONS_MAX {
-            let reservation = match count {
-                0 => None,
-                _ => self.reserve(now, steward, solicit, count, &taken, images),
-            };
-            let is_kept = || self.capacity.copies(&used, &solicit.need, 1) > 0;
-            let over_others = || self.reserve_by_preemption(now, steward, solicit, most, &taken, images);
-            let reservation = match reservation {
-                None if !is_kept() => over_others(),
-                Some(free) if solicit.presses && free.count < most => {
-                    over_others().filter(|more| more.count > free.count).or(Some(free))
-                }
-                reservation => reservation,
+            let from_free = if count > 0 { self.reserve(now, steward, solicit, count, &taken, images) } else { None };
+            let by_preemption = || self.reserve_by_preemption(now, steward, solicit, most, &taken, images);
+            let reservation = match from_free {
+                // No task is preempted while the capacity is only set aside, and may become free.
+                None if may_fit_later() => None,
+                None => by_preemption(),
+                // A gang that did not fit into free capacity takes preemption if that places more copies.
+                Some(free) if solicit.presses && free.count < most => match by_preemption() {
+                    Some(larger) if larger.count > free.count => Some(larger),
+                    _ => Some(free),
+                },
+                Some(free) => Some(free),
             };
             if let Some(reservation) = reservation {
                 return self.bid_with(reservation, images, bid);
             }
         }
-        if self.capacity.copies(&used, &solicit.need, 1) > 0 && self.waiting.len() < WAITING_MAX {
+
+        if may_fit_later() && self.waiting.len() < WAITING_MAX {
             self.waiting.push_back(Waiting { steward, solicit: solicit.clone(), until_ms });
             return BidResponse::Later;
         }
@@ -303,21 +317,20 @@ impl Bidder {
         if freed {
             self.recount_reserved();
         }
-        let is_offered = !self.offered.is_empty();
+
+        let had_offers = !self.offered.is_empty();
         self.offered.retain(|bid| self.reservations.contains_key(bid));
-        let mut late = Vec::new();
+
+        let mut declines = Vec::new();
         self.waiting.retain(|waiting| {
-            let over = waiting.until_ms <= now_ms;
-            if over {
-                let reason = match is_offered {
-                    true => DeclineReason::Queued,
-                    false => DeclineReason::Full(full::RESERVED.into()),
-                };
-                late.push((waiting.steward, Decline { auction: waiting.solicit.auction, reason }));
+            if now_ms < waiting.until_ms {
+                return true;
             }
-            !over
+            let reason = if had_offers { DeclineReason::Queued } else { DeclineReason::Full(full::RESERVED.into()) };
+            declines.push((waiting.steward, Decline { auction: waiting.solicit.auction, reason }));
+            false
         });
-        (late, freed)
+        (declines, freed)
     }
 
     /// The time of the next expiry.
@@ -345,12 +358,14 @@ impl Bidder {
 
     fn recount_reserved(&mut self) {
         self.reserved = Resources::default();
-        self.reservations.values().for_each(|reservation| self.reserved.add(&reservation.held));
+        for reservation in self.reservations.values() {
+            self.reserved.add(&reservation.held);
+        }
     }
 }
 
 fn bid_of(reservation: &Reservation, bid: BidId, images: Images<'_>) -> Bid {
-    let start_estimate_ms = if images.present { 0 } else { 2_000 };
+    let start_estimate_ms = if images.present { 0 } else { PULL_ESTIMATE_MS };
     let Reservation { auction, count, score, cost, .. } = *reservation;
     Bid { auction, bid, count, score, start_estimate_ms, cost }
 }
