@@ -47,24 +47,39 @@ impl Gossip {
         frame: Option<&Frame>,
     ) -> bool {
         let held = state.ledger().owner(owner);
-        let new = || records.iter().filter(|one| held.is_none_or(|held| held.wants(one, false)));
-        let (bytes, count) = new().fold((0, 0), |(bytes, count), one| (bytes + one.record.size(), count + 1));
-        let held_bytes = held.map_or(0, |held| held.bytes);
+        let new = || records.iter().filter(|stored| held.is_none_or(|held| held.wants(stored, false)));
+        let mut bytes: usize = 0;
+        let mut count: usize = 0;
+        for stored in new() {
+            bytes += stored.record.size();
+            count += 1;
+        }
+
         // Finding out what a record replaces is slow, and matters only near the size limit.
-        let more: u64 = match held.filter(|_| held_bytes + bytes as u64 > HELD_BYTES_MAX) {
-            Some(held) => new().map(|one| (one.record.size() as u64).saturating_sub(held.frees(one))).sum(),
-            None => bytes as u64,
+        let held_bytes = held.map_or(0, |held| held.bytes);
+        let growth: u64 = match held {
+            Some(held) if held_bytes + bytes as u64 > HELD_BYTES_MAX => {
+                new().map(|stored| (stored.record.size() as u64).saturating_sub(held.frees(stored))).sum()
+            }
+            _ => bytes as u64,
         };
         // Records that do not increase the owner's size are exempt from the size limit. An owner must always be able to
         // shrink and to refute a suspicion.
-        let in_all = if more == 0 { 0 } else { held_bytes + more };
+        let total_bytes = if growth == 0 { 0 } else { held_bytes + growth };
+
         // An out-of-band record is charged on arrival. It may never arrive, but its hash is forwarded with the frame,
         // so the hash is charged now.
-        let hashes = frame.filter(|frame| count > 0 || self.is_first_reference(frame)).map_or(0, Frame::apart);
-        let (bytes, count) = (bytes + hashes * size_of::<Hash>(), count + hashes);
+        if let Some(frame) = frame
+            && (count > 0 || self.is_first_reference(frame))
+        {
+            let hashes = frame.apart();
+            bytes += hashes * size_of::<Hash>();
+            count += hashes;
+        }
+
         let granted = count == 0
             || cx.has(InjectedBug::IgnoreBudgets)
-            || self.budgets.spend(cx.now().ms, owner, bytes, count, in_all);
+            || self.budgets.spend(cx.now().ms, owner, bytes, count, total_bytes);
         if !granted {
             cx.report(Some(*owner), BadInput::OverBudget);
         }
@@ -83,6 +98,8 @@ impl Gossip {
             self.anti_entropy.with(from);
             return None;
         }
+
+        // A frame is forwarded even if its records came another way first, because the peers behind this one need it.
         let is_overtaken = self.unforwarded.take(frame);
         if !env.state.ledger().is_news(frame) {
             if is_overtaken {
@@ -91,11 +108,13 @@ impl Gossip {
             }
             return None;
         }
+
         if !self.is_within_budget(&mut env.cx, &env.state, &frame.owner, frame.stored(), Some(frame)) {
             return None;
         }
         self.brought(&mut env.cx, from, true);
         let taken = env.state.insert_frame(frame);
+
         // Forward a frame that has a new record or the first reference to an out-of-band record.
         let is_first_reference = self.is_first_reference(frame);
         if is_first_reference {
@@ -104,6 +123,7 @@ impl Gossip {
         if is_first_reference || is_overtaken || !taken.news.is_empty() {
             self.push(&mut env.cx, &env.peers, frame, &from);
         }
+
         if taken.gap && env.cx.has(InjectedBug::JumpGaps) {
             env.state.skip_gap(frame.owner, frame.last());
         }
@@ -124,7 +144,8 @@ impl Gossip {
         from: PeerId,
         answer: &mut Records,
     ) -> Option<MergeResult> {
-        let unfit = |one: &Arc<Stored>| one.record.owner != answer.owner || one.record.size() > VALUE_BYTES_MAX;
+        let unfit =
+            |stored: &Arc<Stored>| stored.record.owner != answer.owner || stored.record.size() > VALUE_BYTES_MAX;
         if answer.through < answer.after || answer.records.iter().any(unfit) {
             env.cx.report(Some(from), BadInput::Malformed);
             return None;
@@ -133,23 +154,31 @@ impl Gossip {
             self.anti_entropy.with(from);
             return None;
         }
+
         // Skip only the records that would revoke an admission. Rejecting the whole response would lose the rest
         // permanently.
         let all = answer.records.len();
-        answer.records.retain(|one| preserves_admissions(&env.cx, &one.record));
+        answer.records.retain(|stored| preserves_admissions(&env.cx, &stored.record));
         if answer.records.len() < all {
             env.cx.report(Some(answer.owner), BadInput::Malformed);
         }
+
         if !self.is_within_budget(&mut env.cx, &env.state, &answer.owner, &answer.records, None) {
             return None;
         }
+
         let blindly = env.cx.has(InjectedBug::TrustThrough);
-        let teller = Responder { peer: from, sole: env.peers.members().live_count() <= 2, blindly };
-        let taken = env.state.insert_records(answer, teller);
+        let responder = Responder { peer: from, sole: env.peers.members().live_count() <= 2, blindly };
+        let taken = env.state.insert_records(answer, responder);
+
+        // A response that is in doubt is checked with a second peer.
         if taken.doubt {
-            let others = (0..ANOTHER_TRIES).filter_map(|_| env.peers.members().random(env.cx.draw()));
-            others.filter(|peer| *peer != from).take(1).for_each(|peer| self.anti_entropy.with(peer));
+            let mut drawn = (0..ANOTHER_TRIES).filter_map(|_| env.peers.members().random(env.cx.draw()));
+            if let Some(other) = drawn.find(|peer| *peer != from) {
+                self.anti_entropy.with(other);
+            }
         }
+
         if !taken.news.is_empty() {
             let complete = env.state.ledger().owner(&answer.owner).map_or(0, |held| held.complete);
             self.announcements.pulled(&answer.owner, complete);
@@ -168,25 +197,31 @@ impl Gossip {
         has_gap: bool,
         had_news: bool,
     ) {
-        match has_gap {
-            true => self.pull_gap(env, from, answer.owner),
-            false => self.pull_rest(&mut env.cx, from, answer, had_news),
+        if has_gap {
+            self.pull_gap(env, from, answer.owner);
+        } else {
+            self.pull_rest(&mut env.cx, from, answer, had_news);
         }
     }
 
     /// Adds another owner's record that arrived outside a frame to the ledger. Returns `None` unless it is new.
-    pub(in crate::brain) fn merge_single(&mut self, env: &mut Env, one: &Arc<Stored>) -> Option<MergeResult> {
-        let owner = one.record.owner;
-        let fits = one.record.size() <= VALUE_BYTES_MAX
-            && preserves_admissions(&env.cx, &one.record)
+    pub(in crate::brain) fn merge_single(&mut self, env: &mut Env, stored: &Arc<Stored>) -> Option<MergeResult> {
+        let owner = stored.record.owner;
+        let fits = stored.record.size() <= VALUE_BYTES_MAX
+            && preserves_admissions(&env.cx, &stored.record)
             && env.state.ledger().is_admitted(&owner)
-            && self.is_within_budget(&mut env.cx, &env.state, &owner, std::slice::from_ref(one), None);
+            && self.is_within_budget(&mut env.cx, &env.state, &owner, std::slice::from_ref(stored), None);
+        if !fits {
+            return None;
+        }
+
         let before = env.state.complete(&owner);
-        let taken = fits.then(|| env.state.insert_single(one))?;
+        let taken = env.state.insert_single(stored);
         if !taken.news.is_empty() {
             self.arrived_without_frame(&taken.news);
             return Some(taken);
         }
+
         if env.state.complete(&owner) > before {
             // The record was already held, but it now closes a gap. Persist the new sequence numbers.
             env.cx.store_all(env.state.ledger().numbers(&owner));
@@ -209,43 +244,47 @@ impl Gossip {
         records: &[Arc<Stored>],
         is_replayed: bool,
     ) {
-        let applicable = records.iter().filter(|one| one.record.key.kind == Kind::CHANGE).all(|one| {
-            let app = one.record.value.as_deref().and_then(app_of_change);
+        let changes_apply = records.iter().filter(|stored| stored.record.key.kind == Kind::CHANGE).all(|stored| {
+            let app = stored.record.value.as_deref().and_then(app_of_change);
             app.and_then(|app| env.state.documents().get(&app)).is_some_and(|document| !document.has_waiting())
         });
+
         // Records that exceeded their owner's budget were not stored.
-        let kept = |one: &Arc<Stored>| {
-            let held = env.state.ledger().get(&one.record.owner, &one.record.key);
-            held.is_some_and(|held| held.record.seq >= one.record.seq)
+        let kept = |stored: &Arc<Stored>| {
+            let held = env.state.ledger().get(&stored.record.owner, &stored.record.key);
+            held.is_some_and(|held| held.record.seq >= stored.record.seq)
         };
         let are_kept = records.iter().all(kept);
 
         if !is_replayed {
             self.pull_gap(env, from, from);
         }
-        let applicable = applicable && is_replayed && are_kept;
-        let own = self.next_token;
+
+        let applicable = changes_apply && is_replayed && are_kept;
+        let own_token = self.next_token;
         self.next_token += 1;
-        self.keeping.insert(own, (from, token, applicable));
-        env.cx.flush_store(Some(own));
+        self.keeping.insert(own_token, (from, token, applicable));
+        env.cx.flush_store(Some(own_token));
     }
 }
 
 /// Whether a frame is consistent, and holds no record that peers refuse.
 pub(in crate::brain) fn is_well_formed(env: &Env, frame: &Frame) -> bool {
     let unfit = |record: &Record| record.size() > VALUE_BYTES_MAX || !preserves_admissions(&env.cx, record);
-    frame.is_sound() && !frame.entries.iter().any(|entry| matches!(entry, Entry::Whole(one) if unfit(one)))
+    frame.is_sound() && !frame.entries.iter().any(|entry| matches!(entry, Entry::Whole(record) if unfit(record)))
 }
 
 /// Reports another peer's change to an app as it happens, but not the backlog after an outage.
-pub(in crate::brain) fn report_change(env: &mut Env, one: &Stored) {
-    let is_recent = env.cx.now().wall.saturating_sub(one.record.stamp) < RECENT_MS;
-    if one.record.key.kind != Kind::CHANGE || env.state.is_syncing() && !is_recent {
+pub(in crate::brain) fn report_change(env: &mut Env, stored: &Stored) {
+    let is_recent = env.cx.now().wall.saturating_sub(stored.record.stamp) < RECENT_MS;
+    let is_backlog = env.state.is_syncing() && !is_recent;
+    if stored.record.key.kind != Kind::CHANGE || is_backlog {
         return;
     }
-    let change = one.record.value.as_deref().and_then(ClassifiedChange::decode);
+
+    let change = stored.record.value.as_deref().and_then(ClassifiedChange::decode);
     if let Some(change) = change.filter(|change| !change.class.by_steward).map(|change| change.value) {
-        let at = env.state.machine_name(&one.record.owner);
+        let at = env.state.machine_name(&stored.record.owner);
         let text = format!("{} at {at}: {}", change.author, change.summary);
         env.note_here_in(&change.app.namespace, "changed", &change.app.name, text);
     }
@@ -265,16 +304,16 @@ pub(in crate::brain) fn check_mark(env: &mut Env, from: PeerId, yours: Mark) {
 /// Checks records of this identity that came from another peer. A record that this run did not write retires the
 /// peer.
 pub(in crate::brain) fn check_own_records(env: &mut Env, records: &[Arc<Stored>]) {
-    let other = |one: &&Arc<Stored>| {
-        env.cx.writer().wrote_otherwise(Mark { seq: one.record.seq, head: one.proof.signature.head() })
+    let is_foreign = |stored: &&Arc<Stored>| {
+        env.cx.writer().wrote_otherwise(Mark { seq: stored.record.seq, head: stored.proof.signature.head() })
     };
-    if let Some(other) = records.iter().find(other) {
+    if let Some(other) = records.iter().find(is_foreign) {
         return env.cx.retire(format!(
             "other peers hold a different version of this peer's record {}: the data directory is an old copy",
             other.record.seq
         ));
     }
-    check_own_sequence(env, records.iter().map(|one| one.record.seq).max().unwrap_or(0));
+    check_own_sequence(env, records.iter().map(|stored| stored.record.seq).max().unwrap_or(0));
 }
 
 /// Retires this peer if another peer holds a sequence number that this peer never wrote. That means the disk is an

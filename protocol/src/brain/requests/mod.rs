@@ -109,16 +109,19 @@ impl Requests {
 
     pub(super) fn tick(&mut self, cx: &mut Context) {
         let now = cx.now().ms;
-        let (done, pending) = std::mem::take(&mut self.pending)
-            .into_iter()
-            .partition(|c: &PendingChange| c.copies > 0 && (c.asked.is_empty() || c.done_ms <= now));
+        let is_done = |change: &PendingChange| {
+            let is_durable = change.copies > 0;
+            is_durable && (change.asked.is_empty() || change.done_ms <= now)
+        };
+        let (done, pending) = std::mem::take(&mut self.pending).into_iter().partition(is_done);
         self.pending = pending;
-        for pending in done {
-            let PendingChange { request, app, copies, .. } = pending;
+
+        for PendingChange { request, app, copies, .. } in done {
             cx.emit(Effect::Reply { request, reply: Ok(Reply::Changed { app, copies, changed: true }) });
         }
+
         // The local write is slower than the timeout. Reply once it is durable.
-        for pending in self.pending.iter_mut().filter(|c| c.done_ms <= now) {
+        for pending in self.pending.iter_mut().filter(|pending| pending.done_ms <= now) {
             pending.done_ms = now + COPIES_MS;
         }
     }
@@ -129,47 +132,36 @@ impl Requests {
         origin: &Origin,
         name: &str,
         spec: AppSpec,
-        is_back: bool,
+        is_rollback: bool,
     ) -> Result<(), RequestError> {
         let admitted = Self::admit(env, origin, name, spec)?;
-        self.store(env, origin, admitted, is_back)
+        self.store(env, origin, admitted, is_rollback)
     }
 
-    fn store(&mut self, env: &mut Env, origin: &Origin, admitted: Admitted, is_back: bool) -> Result<(), RequestError> {
+    fn store(
+        &mut self,
+        env: &mut Env,
+        origin: &Origin,
+        admitted: Admitted,
+        is_rollback: bool,
+    ) -> Result<(), RequestError> {
         let Admitted { app, spec, warnings } = admitted;
         check_shipped(env, &app, &spec)?;
-        let (edit, word) = if is_back { (Edit::Again(spec), "rolled back") } else { (Edit::Spec(spec), "deployed") };
+
+        let (edit, word) =
+            if is_rollback { (Edit::Again(spec), "rolled back") } else { (Edit::Spec(spec), "deployed") };
         self.change(env, origin, app.clone(), &edit, word)?;
-        warnings.into_iter().for_each(|warning| env.note_in(&app.namespace, "ignored", app.name.clone(), warning));
+
+        for warning in warnings {
+            env.note_in(&app.namespace, "ignored", app.name.clone(), warning);
+        }
         Ok(())
     }
 
     /// Checks a deploy and completes its spec. A new check belongs here or in [`check_change`], so that a plan finds it.
     fn admit(env: &Env, origin: &Origin, name: &str, spec: AppSpec) -> Result<Admitted, RequestError> {
-        let app = match env.state.app_named(&origin.by.namespace, name) {
-            Some(app) => app.clone(),
-            None if env
-                .state
-                .table(&AppId::of_framework(&origin.by.namespace, name))
-                .is_some_and(|one| one.is_open()) =>
-            {
-                return Err(RequestError::Invalid(format!("a framework is named {name}; give the app another name")));
-            }
-            None => {
-                let last = env
-                    .state
-                    .generations_of(&origin.by.namespace, name)
-                    .rfind(|app| !app.is_drawn())
-                    .map_or(0, |app| app.generation);
-                let generation = if spec.single_run { AppId::draw_generation(&origin.change) } else { last + 1 };
-                let app = AppId { namespace: origin.by.namespace.clone(), name: name.into(), generation };
-                if app.is_drawn() != spec.single_run {
-                    let message = format!("app {name} has used up its generation numbers; choose another name");
-                    return Err(RequestError::Invalid(message));
-                }
-                app
-            }
-        };
+        let app = app_to_deploy(env, origin, name, &spec)?;
+
         if let Some(clash) = resources::port_clash(env, &app, &spec) {
             return Err(RequestError::Invalid(clash));
         }
@@ -181,10 +173,14 @@ impl Requests {
         if let Some(fault) = spec.dependency_fault() {
             return Err(RequestError::Invalid(fault.message));
         }
+
         let (spec, warnings) = with_supported_features(env, &app, spec)?;
         let spec = with_sizes(env, &app, spec);
-        let spec = with_digests(env, &app, edits::with_changed_secrets(env, &app, with_restarts(env, &app, spec)));
-        let spec = resources::with_addresses(env, &app, with_times(env, &app, spec));
+        let spec = with_restarts(env, &app, spec);
+        let spec = edits::with_changed_secrets(env, &app, spec);
+        let spec = with_digests(env, &app, spec);
+        let spec = with_times(env, &app, spec);
+        let spec = resources::with_addresses(env, &app, spec);
         replicas::check_addresses(&spec)?;
         let spec = resources::with_route_histories(env, &app, spec);
         Ok(Admitted { app, spec, warnings })
@@ -212,6 +208,7 @@ impl Requests {
         if let Some(fault) = env.state.documents()[&app].spec.scale_fault(service.as_deref(), replicas) {
             return Err(RequestError::Invalid(fault));
         }
+
         let at = env.majority_now().wall;
         self.change_for(env, origin, app, (&Edit::Replicas { service, replicas, at }, purpose), "scaled")
     }
@@ -229,12 +226,16 @@ impl Requests {
             // A deleted generation stays deleted. The next generation starts from the old spec.
             return self.deploy(env, origin, name, spec, true);
         };
+
         if let Some(clash) = resources::port_clash(env, &app, &spec) {
             return Err(RequestError::Invalid(clash));
         }
         resources::check_routes(env, &app, &spec)?;
         check_shipped(env, &app, &spec)?;
-        let spec = resources::with_addresses(env, &app, with_times(env, &app, with_sizes(env, &app, spec)));
+
+        let spec = with_sizes(env, &app, spec);
+        let spec = with_times(env, &app, spec);
+        let spec = resources::with_addresses(env, &app, spec);
         let spec = resources::with_route_histories(env, &app, spec);
         self.change(env, origin, app, &Edit::Again(spec), "rolled back")
     }
@@ -281,6 +282,7 @@ impl Requests {
         if self.pending.len() >= WAITING_MAX {
             return Err(RequestError::Busy);
         }
+
         // If the app was removed in the meantime, the record of this request may already be garbage-collected.
         let is_gone = env.state.is_gone(&app) || env.state.is_evicted(&app);
         let is_known = is_gone || env.state.is_made(&app, &change);
@@ -288,23 +290,33 @@ impl Requests {
             check_change(env, origin, &app, edit)?;
             exclude_older_peers(env, &app, edit);
         }
+
         let is_new = !env.state.documents().contains_key(&app);
-        if let (Edit::Spec(spec), true) = (edit, is_new && !is_known) {
+        if is_new
+            && !is_known
+            && let Edit::Spec(spec) = edit
+        {
             env.confine_if_busy(&app, spec);
         }
+
+        // A repeated request writes nothing, and neither does an edit that changes nothing.
         if is_known || !edits::edit_for(env, &app, (edit, purpose), &by.user, change, Urgency::Now) {
             env.cx.reply_when_durable(request, Reply::Changed { app, copies: 1, changed: false });
             return Ok(());
         }
+
         if !is_new && !matches!(edit, Edit::Delete) {
             env.publish_run(&app);
         }
         env.note_in(&app.namespace, word, app.name.clone(), format!("{} {word} {}", by.user, app.name));
+
         if env.cx.has(InjectedBug::AnswerEarly) {
             let reply = Ok(Reply::Changed { app, copies: 3, changed: true });
             env.cx.emit(Effect::Reply { request, reply });
             return Ok(());
         }
+
+        // The reply waits for the copies, which are requested once the record is durable.
         self.next_token += 1;
         let token = self.next_token;
         let done_ms = env.cx.now().ms + env.wait_for_all_ms(COPIES_MS, 12);
@@ -324,17 +336,20 @@ impl Requests {
 
     /// Handles own records that became durable: sends changes to their copy holders, and replies to joining peers.
     pub(super) fn handle_durable(&mut self, env: &mut Env, gossip: &Gossip, stored: &[Arc<Stored>]) {
-        for one in stored.iter().filter(|one| one.record.key.kind == Kind::CHANGE) {
-            let Some(at) = self.pending.iter().position(|c| c.copies == 0 && c.id == one.record.key.id) else {
+        for change in stored.iter().filter(|stored| stored.record.key.kind == Kind::CHANGE) {
+            let Some(at) =
+                self.pending.iter().position(|pending| pending.copies == 0 && pending.id == change.record.key.id)
+            else {
                 continue;
             };
+
             let asked = gossip.copy_holders(env);
             let pending = &mut self.pending[at];
             pending.copies = 1;
             pending.asked = asked.clone();
             let token = pending.token;
             for peer in asked {
-                env.cx.send(peer, Message::Keep { token, records: vec![one.clone()] });
+                env.cx.send(peer, Message::Keep { token, records: vec![change.clone()] });
             }
         }
     }
@@ -355,7 +370,9 @@ impl Requests {
     }
 
     pub(super) fn handle_copy_ack(&mut self, env: &mut Env, from: PeerId, token: u64, applicable: bool) {
-        let Some(pending) = self.pending.iter_mut().find(|c| c.token == token && c.asked.contains(&from)) else {
+        let Some(pending) =
+            self.pending.iter_mut().find(|pending| pending.token == token && pending.asked.contains(&from))
+        else {
             return;
         };
         if applicable {
@@ -363,21 +380,45 @@ impl Requests {
             pending.copies += 1;
             return;
         }
+
         // The peer lacks changes that this one depends on. Send it the whole history, once.
         if pending.sent_all.contains(&from) {
             pending.asked.retain(|peer| *peer != from);
             return;
         }
         pending.sent_all.push(from);
+
         let changes = env.state.index().changes_of(&pending.app);
         let records: Vec<Arc<Stored>> =
             changes.filter_map(|(owner, key)| env.state.ledger().get(owner, key)).cloned().collect();
-        if records.iter().map(|one| one.record.size()).sum::<usize>() > COPY_BYTES_MAX {
+        if records.iter().map(|stored| stored.record.size()).sum::<usize>() > COPY_BYTES_MAX {
             // The history does not fit in one message. Anti-entropy delivers it.
             return env.signal(Signal::SyncWanted(from));
         }
         env.cx.send(from, Message::Keep { token, records });
     }
+}
+
+/// The app that a deploy changes: the one that has this name now, or else a new generation.
+fn app_to_deploy(env: &Env, origin: &Origin, name: &str, spec: &AppSpec) -> Result<AppId, RequestError> {
+    let namespace = &origin.by.namespace;
+    if let Some(app) = env.state.app_named(namespace, name) {
+        return Ok(app.clone());
+    }
+    if env.state.table(&AppId::of_framework(namespace, name)).is_some_and(|table| table.is_open()) {
+        return Err(RequestError::Invalid(format!("a framework is named {name}; give the app another name")));
+    }
+
+    let last = env.state.generations_of(namespace, name).rfind(|app| !app.is_drawn()).map_or(0, |app| app.generation);
+    let generation = if spec.single_run { AppId::draw_generation(&origin.change) } else { last + 1 };
+    let app = AppId { namespace: namespace.clone(), name: name.into(), generation };
+
+    // Counting up must not reach the generations that single runs draw.
+    if app.is_drawn() != spec.single_run {
+        let message = format!("app {name} has used up its generation numbers; choose another name");
+        return Err(RequestError::Invalid(message));
+    }
+    Ok(app)
 }
 
 /// Makes the checks that every change to an app must pass.
@@ -420,7 +461,9 @@ fn with_sizes(env: &Env, app: &AppId, mut spec: AppSpec) -> AppSpec {
 
 /// Sets the start time of each schedule, which an app file does not contain either.
 fn with_times(env: &Env, app: &AppId, mut spec: AppSpec) -> AppSpec {
-    spec.services.iter_mut().for_each(|(name, service)| steward::begin_schedule(env, app, name, service));
+    for (name, service) in &mut spec.services {
+        steward::begin_schedule(env, app, name, service);
+    }
     spec
 }
 
@@ -437,20 +480,22 @@ fn spec_after(env: &mut Env, namespace: &str, name: &str, to: &str) -> Result<Ap
         .rev()
         .filter(is_alike)
         .flat_map(|app| env.state.index().changes_of(app));
-    let mut meant: Vec<_> = changes.filter(|(_, key)| key.id.starts_with(to)).collect();
+    let mut matching: Vec<_> = changes.filter(|(_, key)| key.id.starts_with(to)).collect();
+
     // A retried change may exist under two owners or in two generations. The later one is used.
-    meant.order_by(|(_, one), (_, other)| one.id.cmp(&other.id));
-    meant.dedup_by(|(_, one), (_, other)| change_id(one) == change_id(other));
-    let (owner, key) = match meant[..] {
+    matching.order_by(|(_, key), (_, other)| key.id.cmp(&other.id));
+    matching.dedup_by(|(_, key), (_, other)| change_id(key) == change_id(other));
+    let (owner, key) = match matching[..] {
         [found] => found.clone(),
         [] => return Err(RequestError::NotFound(format!("revision {to} of app {name}"))),
         _ => {
-            let all = listed(meant.iter().map(|(_, key)| key.id.to_string()));
+            let all = listed(matching.iter().map(|(_, key)| key.id.to_string()));
             return Err(RequestError::Invalid(format!(
                 "revision prefix {to} matches several revisions of {name}: {all}; give more of the id"
             )));
         }
     };
+
     let value = env.state.record(&owner, &key).and_then(|record| record.value.clone());
     let value = value.and_then(|value| decode::<ChangeValue>(&value).ok());
     let unreadable =
@@ -471,6 +516,7 @@ fn fits(env: &Env, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
             HELD_BYTES_MAX >> 20
         )));
     }
+
     let known = || env.state.documents().get(app).map(|document| Document::clone(document));
     let document = || known().unwrap_or_else(|| Document::new(app.clone()));
     fits_record(edit, EditorId::new(&env.cx.me(), env.cx.config().seed), document)
@@ -482,6 +528,7 @@ fn fits_record(edit: &Edit, editor: EditorId, document: impl FnOnce() -> Documen
     if encode(spec).len() < VALUE_BYTES_MAX / 2 {
         return Ok(());
     }
+
     // An award carries the whole service spec in one message.
     let is_large = |service: &ServiceSpec| encode(service).len() > MESSAGE_BYTES_MAX / 2;
     if let Some((name, _)) = spec.services.iter().find(|(_, service)| is_large(service)) {
@@ -489,6 +536,7 @@ fn fits_record(edit: &Edit, editor: EditorId, document: impl FnOnce() -> Documen
             "service {name} is too large; put large files in an image or a volume"
         )));
     }
+
     let bytes = document().edit(editor, edit).map_or(0, |change| change.len());
     if bytes + CHANGE_BYTES <= VALUE_BYTES_MAX {
         return Ok(());

@@ -72,12 +72,11 @@ impl State {
     /// Whether a change obtained by anti-entropy is too recent to need a settling period. Any reaction to it by other
     /// peers is more recent still. The age is measured on the author's clock, because this peer's clock may be wrong.
     fn is_young(&self, cx: &Context, owner: &PeerId, value: Value<'_>) -> bool {
-        let (Value::Stored(stored), Some(heard)) = (value, self.index.vitals.get(owner)) else { return false };
-        heard.wall(cx.now().ms).saturating_sub(stored.record.stamp) < SETTLE_MS
+        let Value::Stored(stored) = value else { return false };
+        let Some(clock_report) = self.index.vitals.get(owner) else { return false };
+        clock_report.wall(cx.now().ms).saturating_sub(stored.record.stamp) < SETTLE_MS
     }
-}
 
-impl State {
     /// Applies one record of an admitted owner. Returns `None` if nothing changed that anyone follows.
     pub(in crate::brain) fn apply(
         &mut self,
@@ -86,7 +85,9 @@ impl State {
         key: &RecordKey,
         value: Value<'_>,
     ) -> Option<Applied> {
-        let (id, bytes) = (&*key.id, value.bytes());
+        let id = &*key.id;
+        let bytes = value.bytes();
+
         match key.kind {
             Kind::MACHINE => self.read_machine(cx, owner, value),
             Kind::HARDWARE => Some(Applied::Hardware),
@@ -97,19 +98,9 @@ impl State {
             Kind::BUNDLE => self.read_bundle(cx, owner, id, bytes),
             Kind::JOURNAL => self.read_segment(cx, owner, id, bytes),
             Kind::RECEIPT => self.read_receipt(cx, owner, id, bytes),
-            Kind::VERDICT => {
-                let VerdictRecord { subject, life, unreachable_at } = typed(cx, owner, bytes)?;
-                Some(Applied::Suspicion { observer: owner, subject, life, unreachable_at })
-            }
-            Kind::FLOOR => {
-                self.floor = self.floor.take().max(typed(cx, owner, bytes));
-                // The worker of drills sleeps until the floor allows them.
-                self.floor.as_ref().filter(|floor| floor.protocol >= PROTOCOL_TRUST).map(|_| Applied::Setting)
-            }
-            Kind::CONFINEMENT => {
-                self.confined.announced_at = self.confined.announced_at.max(typed(cx, owner, bytes));
-                None
-            }
+            Kind::VERDICT => read_verdict(cx, owner, bytes),
+            Kind::FLOOR => self.read_floor(cx, owner, bytes),
+            Kind::CONFINEMENT => self.read_confinement(cx, owner, bytes),
             Kind::CHANGE => self.read_change(cx, owner, key, value),
             Kind::EVICTION => self.read_eviction(cx, owner, id, bytes),
             Kind::STEWARDSHIP => self.read_stewardship(cx, owner, id, bytes),
@@ -124,10 +115,7 @@ impl State {
             Kind::TOKEN_REVOCATION => self.read_token_revocation(cx, owner, id, bytes),
             Kind::IMAGE => self.read_image(cx, owner, id, bytes),
             Kind::SHORTAGE => Some(Applied::Shortage { owner, namespace: id.into(), exists: bytes.is_some() }),
-            Kind::DISK_USE => {
-                self.index.disk_uses.take(owner, id, checked(cx, owner, bytes, DiskUse::is_valid)?);
-                None
-            }
+            Kind::DISK_USE => self.read_disk_use(cx, owner, id, bytes),
             Kind::FLOATING_ADDRESS | Kind::FLOATING_REPORT => self.read_floating(cx, owner, key, bytes),
             Kind::SETTING | Kind::REPORT => self.read_setting(cx, owner, key, bytes),
             Kind::POOL | Kind::POOL_REPORT => self.read_pool(cx, owner, key, bytes),
@@ -138,10 +126,7 @@ impl State {
             Kind::STRAY_COPY => self.read_stray_copy(cx, owner, id, bytes.is_some()),
             Kind::ANONYMOUS_VOLUME => self.read_anonymous_volume(cx, owner, id, bytes.is_some()),
             Kind::COPY => self.read_copy(cx, owner, id, bytes),
-            Kind::NO_COPIES => {
-                self.index.volumes.copies.set_unsupported(owner, checked(cx, owner, bytes, |_: &String| true)?);
-                Some(Applied::CopySupport)
-            }
+            Kind::NO_COPIES => self.read_copy_support(cx, owner, bytes),
             Kind::CONVERSION => self.read_conversion(cx, owner, id, bytes),
             Kind::VOLUME_MOVE => self.read_move(cx, owner, id, bytes),
             Kind::ARRIVAL => self.read_arrival(cx, owner, id, bytes),
@@ -159,8 +144,34 @@ impl State {
         }
     }
 
+    /// Raises the floor. It never falls, whatever the order in which its records arrive.
+    fn read_floor(&mut self, cx: &mut Context, owner: PeerId, value: Option<&[u8]>) -> Option<Applied> {
+        self.floor = self.floor.take().max(typed(cx, owner, value));
+
+        // The worker of drills sleeps until the floor allows them.
+        let allows_drills = self.floor.as_ref().is_some_and(|floor| floor.protocol >= PROTOCOL_TRUST);
+        if allows_drills { Some(Applied::Setting) } else { None }
+    }
+
+    fn read_confinement(&mut self, cx: &mut Context, owner: PeerId, value: Option<&[u8]>) -> Option<Applied> {
+        self.confined.announced_at = self.confined.announced_at.max(typed(cx, owner, value));
+        None
+    }
+
+    fn read_disk_use(&mut self, cx: &mut Context, owner: PeerId, id: &str, value: Option<&[u8]>) -> Option<Applied> {
+        let disk_use = checked(cx, owner, value, DiskUse::is_valid)?;
+        self.index.disk_uses.take(owner, id, disk_use);
+        None
+    }
+
+    fn read_copy_support(&mut self, cx: &mut Context, owner: PeerId, value: Option<&[u8]>) -> Option<Applied> {
+        let reason = checked(cx, owner, value, |_: &String| true)?;
+        self.index.volumes.copies.set_unsupported(owner, reason);
+        Some(Applied::CopySupport)
+    }
+
     fn read_namespace(&mut self, cx: &mut Context, owner: PeerId, name: &str, value: Option<&[u8]>) -> Option<Applied> {
-        let is_valid = |one: &NamespaceRecord| one.namespace.name == name && one.namespace.fault().is_none();
+        let is_valid = |record: &NamespaceRecord| record.namespace.name == name && record.namespace.fault().is_none();
         let record = checked(cx, owner, value, is_valid)?;
         Arc::make_mut(&mut self.index.namespaces).apply(owner, name, record);
         Some(Applied::Namespace { name: name.into() })
@@ -172,6 +183,7 @@ impl State {
         if change.app.is_framework() {
             return refused(cx, owner, BadInput::Inapplicable);
         }
+
         self.confined.touch(&change.app);
         if !self.record_change(&change.app, owner, key.clone()) {
             return None;
@@ -180,8 +192,10 @@ impl State {
             self.truncate_document(&change.app);
             return Some(Applied::Evicted { runs: vec![change.app] });
         }
+
         match self.change_document(&change, value.stored()) {
-            Ok(has_changed) => has_changed.then(|| self.document_change(change.app, is_old)),
+            Ok(true) => Some(self.document_change(change.app, is_old)),
+            Ok(false) => None,
             Err(DocumentError::Unreadable(_) | DocumentError::Inapplicable(_)) => {
                 // An invalid change must not create an app.
                 let empty = |document: &Arc<Document>| document.is_empty() && !document.has_waiting();
@@ -201,23 +215,26 @@ impl State {
     }
 
     fn read_stewardship(&mut self, cx: &mut Context, owner: PeerId, id: &str, value: Option<&[u8]>) -> Option<Applied> {
-        if value.is_none() {
-            AppId::from_text(id).into_iter().for_each(|app| self.index.no_stewardship(owner, &app));
+        if value.is_none()
+            && let Some(app) = AppId::from_text(id)
+        {
+            self.index.no_stewardship(owner, &app);
         }
+
         let (app, stewardship): (AppId, Stewardship) = typed(cx, owner, value)?;
         self.index.stewardship(owner, app.clone(), stewardship);
         Some(Applied::Status { app })
     }
 
     fn read_secret(&mut self, cx: &mut Context, owner: PeerId, name: &str, value: Option<&[u8]>) -> Option<Applied> {
-        let secret = checked(cx, owner, value, |one: &Secret| one.name == name && one.fault().is_none())?;
+        let secret = checked(cx, owner, value, |secret: &Secret| secret.name == name && secret.fault().is_none())?;
         self.index.secrets.take(owner, name, secret);
         Some(Applied::Secret)
     }
 
     fn read_seal(&mut self, cx: &mut Context, owner: PeerId, id: &str, value: Option<&[u8]>) -> Option<Applied> {
         let key = KeyId::from_hex(id).or_else(|| unreadable(cx, owner))?;
-        let seal = checked(cx, owner, value, |one: &Seal| one.key == key && one.fault().is_none())?;
+        let seal = checked(cx, owner, value, |seal: &Seal| seal.key == key && seal.fault().is_none())?;
         self.index.secrets.seal(owner, key, seal);
         Some(Applied::Seal)
     }
@@ -228,19 +245,30 @@ impl State {
             DecodedValue::Gone => None,
             _ => unreadable(cx, owner),
         };
+
         let (app, place) = id.rsplit_once('/')?;
         let place: u64 = place.parse().unwrap_or(0);
         let events = self.index.happenings.entry(app.to_string()).or_default();
-        match event.filter(|one| one.app == app && one.number % EVENTS_MAX == place) {
-            Some(event) => drop(events.insert((owner, place), event)),
-            None => drop(events.remove(&(owner, place))),
+        if let Some(event) = event
+            && event.app == app
+            && event.number % EVENTS_MAX == place
+        {
+            events.insert((owner, place), event);
+        } else {
+            events.remove(&(owner, place));
         }
         if events.is_empty() {
             self.index.happenings.remove(app);
         }
+
         let LogName { namespace, app, .. } = LogName::parse(app);
         Some(Applied::Status { app: self.generations_of(namespace, app).next_back()?.clone() })
     }
+}
+
+fn read_verdict(cx: &mut Context, owner: PeerId, value: Option<&[u8]>) -> Option<Applied> {
+    let VerdictRecord { subject, life, unreachable_at } = typed(cx, owner, value)?;
+    Some(Applied::Suspicion { observer: owner, subject, life, unreachable_at })
 }
 
 /// Reports a record's owner, and returns `None`.
