@@ -85,28 +85,34 @@ pub type Dependencies = BTreeMap<String, Condition>;
 
 /// Finds a dependency cycle. Returns its services in order, with the first repeated at the end.
 pub fn cycle<'a>(depends_on: impl Fn(&str) -> Option<&'a Dependencies>, services: &[&'a str]) -> Option<Vec<String>> {
+    // The services from which no cycle can be reached.
     let mut cleared: BTreeSet<&str> = BTreeSet::new();
     for start in services {
         // An iterative depth-first search. This is the current path, with the edges still to follow from each node.
-        let mut way: Vec<(&str, Vec<&str>)> = Vec::new();
+        let mut path: Vec<(&str, Vec<&str>)> = Vec::new();
+        // The same names as a set. Searching the path at every step would take quadratic time on a long chain.
+        let mut on_path: BTreeSet<&str> = BTreeSet::new();
         let mut next = Some(*start);
         loop {
             if let Some(name) = next.take() {
-                if let Some(at) = way.iter().position(|(on, _)| *on == name) {
-                    let circle = way[at..].iter().map(|(on, _)| *on).chain([name]);
-                    return Some(circle.map(str::to_string).collect());
+                if on_path.contains(name) {
+                    let circle = path.iter().map(|(service, _)| *service).skip_while(|service| *service != name);
+                    return Some(circle.chain([name]).map(str::to_string).collect());
                 }
                 if !cleared.contains(name) {
-                    let others = depends_on(name).into_iter().flat_map(|all| all.keys().map(String::as_str));
-                    way.push((name, others.collect()));
+                    let dependencies = depends_on(name).into_iter().flat_map(|all| all.keys().map(String::as_str));
+                    path.push((name, dependencies.collect()));
+                    on_path.insert(name);
                 }
             }
-            let Some((name, left)) = way.last_mut() else { break };
-            match left.pop() {
-                Some(other) => next = Some(other),
+
+            let Some((name, unvisited)) = path.last_mut() else { break };
+            match unvisited.pop() {
+                Some(dependency) => next = Some(dependency),
                 None => {
-                    cleared.insert(name);
-                    way.pop();
+                    on_path.remove(*name);
+                    cleared.insert(*name);
+                    path.pop();
                 }
             }
         }
