@@ -199,24 +199,48 @@ fn declare(word: &str, given: &BTreeMap<&str, &str>, all: &mut Arguments) {
 }
 
 /// Removes quotes, and fills in `$NAME`, `${NAME}`, `${NAME:-DEFAULT}` and `${NAME:+OTHER}`.
+///
+/// Reaching a limit is no error. The result is cut after [`VALUE_BYTES_MAX`] characters, and variables that are nested
+/// [`DEPTH_MAX`] deep stay as they are written.
 fn expand(word: &str, arguments: &Arguments, depth: usize) -> String {
-    let name_length = |text: &str| text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
     let mut result = String::new();
     let mut rest = word;
-    while let Some((before, after)) =
-        rest.split_once('$').filter(|_| result.len() < VALUE_BYTES_MAX && depth < DEPTH_MAX)
-    {
+    while let Some((before, after)) = rest.split_once('$') {
+        // Arguments can repeat each other and defaults can nest, so both the length and the recursion need a limit.
+        if result.len() >= VALUE_BYTES_MAX || depth >= DEPTH_MAX {
+            break;
+        }
+
+        let (variable, after_variable) = braced(after).unwrap_or_else(|| after.split_at(name_length(after)));
         result += before;
-        let inner;
-        (inner, rest) = braced(after).unwrap_or_else(|| after.split_at(name_length(after)));
-        let (name, modifier) = inner.split_at(name_length(inner));
-        let value = arguments.get(name).filter(|value| !value.is_empty() || !modifier.starts_with(':'));
-        result += &match (modifier.trim_start_matches(':').split_at_checked(1), value) {
-            (Some(("-", other)), None) | (Some(("+", other)), Some(_)) => expand(other, arguments, depth + 1),
-            _ => value.cloned().unwrap_or_default(),
-        };
+        result += &variable_value(variable, arguments, depth);
+        rest = after_variable;
     }
-    result.chars().chain(rest.chars()).filter(|c| !matches!(c, '"' | '\'')).take(VALUE_BYTES_MAX).collect()
+
+    let unquoted = result.chars().chain(rest.chars()).filter(|c| !matches!(c, '"' | '\''));
+    unquoted.take(VALUE_BYTES_MAX).collect()
+}
+
+/// The text that replaces `NAME`, `NAME:-DEFAULT` or `NAME:+OTHER`. The colon is optional.
+fn variable_value(variable: &str, arguments: &Arguments, depth: usize) -> String {
+    let (name, modifier) = variable.split_at(name_length(variable));
+
+    // As in a shell, the colon makes an empty value count as unset.
+    let empty_is_unset = modifier.starts_with(':');
+    let value = match arguments.get(name) {
+        Some(value) if value.is_empty() && empty_is_unset => None,
+        value => value,
+    };
+
+    match (modifier.trim_start_matches(':').split_at_checked(1), value) {
+        (Some(("-", other)), None) | (Some(("+", other)), Some(_)) => expand(other, arguments, depth + 1),
+        _ => value.cloned().unwrap_or_default(),
+    }
+}
+
+/// The length of the variable's name with which `text` begins.
+fn name_length(text: &str) -> usize {
+    text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len())
 }
 
 /// Splits `{INNER}REST`.

@@ -19,42 +19,97 @@ use crate::model::volume::{Bind, Content};
 pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str, service: &mut ServiceSpec) {
     let mut container = Container { gpus: service.container.gpus.take(), ..Container::default() };
     isolation::read(reader, level, path, &mut container);
-    let mut take = |key: &str| level.remove(key).map(|entry| (entry.value, join(path, key)));
-    if let Some((node, path)) = take("entrypoint")
+    read_process(reader, level, path, &mut container);
+    read_kernel_settings(reader, level, path, &mut container);
+
+    if let Some((node, path)) = take(level, path, "pre_stop") {
+        container.pre_stop = hook(reader, node, &path);
+    }
+
+    if let Some((node, path)) = take(level, path, "volumes") {
+        volumes::of_service(reader, node, &path, &mut container);
+    }
+    read_configs_and_secrets(reader, level, path, &mut container);
+
+    if let Some((node, path)) = take(level, path, "stop_signal") {
+        container.stop_signal = reader.value(&node, &path, signal);
+    }
+    if let Some((node, path)) = take(level, path, "healthcheck") {
+        container.health = health::read(reader, node, &path);
+    }
+    if let Some((node, path)) = take(level, path, "stop_grace_period") {
+        service.stop_grace_ms = reader.value(&node, &path, duration);
+    }
+
+    if let Some((node, path)) = take(level, path, "pids_limit") {
+        match reader.value(&node, &path, service::pids) {
+            Some(count) if [0, count].contains(&service.limits.get(service::PIDS)) => {
+                service.limits.set(service::PIDS, count);
+            }
+            Some(_) => reader.error(node.place, &path, "conflicts with deploy.resources.limits.pids; set only one"),
+            None => {}
+        }
+    }
+
+    service.container = container;
+}
+
+/// Removes a key from a service's entries. Returns its value, and its path for messages.
+fn take(level: &mut BTreeMap<&'static str, Entry>, path: &str, key: &str) -> Option<(Node, String)> {
+    level.remove(key).map(|entry| (entry.value, join(path, key)))
+}
+
+/// Parses the keys that say how the container's first process starts.
+fn read_process(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str, container: &mut Container) {
+    if let Some((node, path)) = take(level, path, "entrypoint")
         && !matches!(node.value, Value::Null)
     {
         container.entrypoint = Some(service::command(reader, node, &path));
     }
-    if let Some((node, path)) = take("working_dir") {
+
+    if let Some((node, path)) = take(level, path, "working_dir") {
         container.working_dir = reader.value(&node, &path, absolute);
     }
-    if let Some((node, path)) = take("user") {
+
+    if let Some((node, path)) = take(level, path, "user") {
         container.user = reader.text(&node, &path);
         if container.user.as_ref().is_some_and(|user| user.starts_with(':')) {
             reader.warn(node.place, &path, "the user before the colon is empty, so the tasks run as root");
         }
     }
-    if let Some((node, path)) = take("group_add") {
+
+    if let Some((node, path)) = take(level, path, "group_add") {
         container.group_add = reader.words(node, &path, OPTIONS_MAX);
     }
+
     for (key, field) in [
         ("read_only", &mut container.read_only),
         ("init", &mut container.init),
         ("tty", &mut container.tty),
         ("stdin_open", &mut container.stdin_open),
     ] {
-        if let Some((node, path)) = take(key) {
+        if let Some((node, path)) = take(level, path, key) {
             *field = reader.value(&node, &path, switch).unwrap_or_default();
         }
     }
+}
+
+/// Parses the capabilities, limits, memory file systems and devices that the kernel gives to the container.
+fn read_kernel_settings(
+    reader: &mut Reader,
+    level: &mut BTreeMap<&'static str, Entry>,
+    path: &str,
+    container: &mut Container,
+) {
     for (key, field) in [("cap_add", &mut container.cap_add), ("cap_drop", &mut container.cap_drop)] {
-        if let Some((node, path)) = take(key) {
+        if let Some((node, path)) = take(level, path, key) {
             let all = reader.items(node, &path, OPTIONS_MAX);
             reader.each_once(&all, &path);
             *field = all.iter().filter_map(|item| reader.value(item, &path, capability)).collect();
         }
     }
-    if let Some((node, path)) = take("tmpfs") {
+
+    if let Some((node, path)) = take(level, path, "tmpfs") {
         let all = match node.value {
             Value::Scalar(_) => vec![node],
             _ => reader.items(node, &path, OPTIONS_MAX),
@@ -67,61 +122,52 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
             container.tmpfs.push(tmpfs);
         }
     }
-    if let Some((node, path)) = take("ulimits") {
+
+    if let Some((node, path)) = take(level, path, "ulimits") {
         container.ulimits = ulimits(reader, node, &path);
     }
-    if let Some((node, path)) = take("sysctls") {
+
+    if let Some((node, path)) = take(level, path, "sysctls") {
         container.sysctls = sysctls(reader, node, &path);
     }
-    if let Some((node, path)) = take("shm_size") {
+
+    if let Some((node, path)) = take(level, path, "shm_size") {
         container.shm_bytes = reader.value(&node, &path, memory);
     }
-    if let Some((node, path)) = take("devices") {
+
+    if let Some((node, path)) = take(level, path, "devices") {
         let all = reader.items(node, &path, OPTIONS_MAX);
         container.devices = all.into_iter().filter_map(|item| device_file(reader, item, &path)).collect();
     }
-    if let Some((node, path)) = take("pre_stop") {
-        container.pre_stop = hook(reader, node, &path);
-    }
-    if let Some((node, path)) = take("volumes") {
-        volumes::of_service(reader, node, &path, &mut container);
-    }
-    for kind in [secrets::Kind::Config, secrets::Kind::Secret] {
-        if let Some((node, path)) = take(if kind == secrets::Kind::Config { "configs" } else { "secrets" }) {
-            for file in secrets::of_service(reader, node, &path, kind) {
-                match file.content {
-                    // As in Compose, such a config is a bind mount, with the owner and mode of its file.
-                    Content::File(host) => {
-                        container.mounts.binds.push(Bind { host, path: file.path, read_only: true, create: false });
-                    }
-                    _ => container.mounts.files.push(file),
+}
+
+/// Parses `configs` and `secrets`, which both put files into the container.
+fn read_configs_and_secrets(
+    reader: &mut Reader,
+    level: &mut BTreeMap<&'static str, Entry>,
+    path: &str,
+    container: &mut Container,
+) {
+    for (key, kind) in [("configs", secrets::Kind::Config), ("secrets", secrets::Kind::Secret)] {
+        let Some((node, path)) = take(level, path, key) else { continue };
+        for file in secrets::of_service(reader, node, &path, kind) {
+            match file.content {
+                // As in Compose, such a config is a bind mount, with the owner and mode of its file.
+                Content::File(host) => {
+                    container.mounts.binds.push(Bind { host, path: file.path, read_only: true, create: false });
                 }
+                _ => container.mounts.files.push(file),
             }
         }
     }
-    if let Some((node, path)) = take("stop_signal") {
-        let read = |text: &str| match text.chars().all(|c| c.is_ascii_alphanumeric() || "+-".contains(c)) {
-            true if !text.is_empty() => Ok(text.to_string()),
-            _ => Err(format!("invalid signal '{}'; use a name or a number, such as SIGQUIT or 3", shown(text))),
-        };
-        container.stop_signal = reader.value(&node, &path, read);
+}
+
+/// Checks only the form of a signal's name or number.
+fn signal(text: &str) -> Result<String, String> {
+    if text.is_empty() || !text.chars().all(|c| c.is_ascii_alphanumeric() || "+-".contains(c)) {
+        return Err(format!("invalid signal '{}'; use a name or a number, such as SIGQUIT or 3", shown(text)));
     }
-    if let Some((node, path)) = take("healthcheck") {
-        container.health = health::read(reader, node, &path);
-    }
-    if let Some((node, path)) = take("stop_grace_period") {
-        service.stop_grace_ms = reader.value(&node, &path, duration);
-    }
-    if let Some((node, path)) = take("pids_limit") {
-        match reader.value(&node, &path, service::pids) {
-            Some(count) if [0, count].contains(&service.limits.get(service::PIDS)) => {
-                service.limits.set(service::PIDS, count);
-            }
-            Some(_) => reader.error(node.place, &path, "conflicts with deploy.resources.limits.pids; set only one"),
-            None => {}
-        }
-    }
-    service.container = container;
+    Ok(text.to_string())
 }
 
 /// Parses a boolean. Like Compose, it ignores case and accepts the words of YAML 1.1.

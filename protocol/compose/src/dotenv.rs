@@ -40,18 +40,24 @@ pub fn parse(
     let mut unset = Vec::new();
     let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut line = 1;
+
     // Compose would read such a file as one line, and silently lose its variables.
     if !rest.contains('\n') && rest.trim().contains('\r') {
         return Err(SyntaxError { line, message: "the lines end in CR; save the file with LF or CRLF".into() });
     }
+
     while !rest.is_empty() {
-        let begun = line;
-        let wrong = move |message: &str| SyntaxError { line: begun, message: message.into() };
+        let first_line = line;
+        let wrong = move |message: &str| SyntaxError { line: first_line, message: message.into() };
+
+        // A definition ends with its line, unless its value is quoted.
+        let from_here = rest;
         let (here, below) = rest.split_once('\n').unwrap_or((rest, ""));
+        rest = below;
+        line += 1;
+
         let written = here.trim();
         if written.is_empty() || written.starts_with('#') {
-            rest = below;
-            line += 1;
             continue;
         }
         if variables.len() >= VARIABLES_MAX {
@@ -60,68 +66,52 @@ pub fn parse(
         if !expansion.charge(VARIABLE_BYTES) {
             return Err(wrong(&Expansion::message()));
         }
-        let written = match written.strip_prefix("export") {
-            Some(after) if after.starts_with([' ', '\t']) => after.trim_start(),
-            _ => written,
-        };
-        let end = written.find(['=', ':']).filter(|_| !raw).or_else(|| written.find('=')).unwrap_or(written.len());
-        let name = written[..end].trim_end();
+
+        let (name, value) = split_definition(written, raw);
         if name.contains(|c: char| c.is_whitespace() || c == '\0' || "'\"$".contains(c)) {
             return Err(wrong("expected NAME=VALUE"));
         }
         // Compose accepts a line without a name, such as a rule of equals signs.
         if name.is_empty() {
-            rest = below;
-            line += 1;
             continue;
         }
-        let Some(value) = written.get(end + 1..) else {
+        let Some(value) = value else {
             variables.extend(lookup(name).or_else(|| fallback(name)).map(|value| (name.to_string(), value)));
-            rest = below;
-            line += 1;
             continue;
         };
         if raw {
             // Only the line ending is removed from the value.
             let value = here.split_once('=').map_or("", |(_, value)| value).trim_end_matches('\r');
             variables.insert(name.into(), value.into());
-            rest = below;
-            line += 1;
             continue;
         }
+
         let value = value.trim_start();
-        let (value, is_literal, after) = match value.chars().next() {
+        let is_literal = value.starts_with('\'');
+        let mut value = match value.chars().next() {
             Some(quote @ ('\'' | '"')) => {
                 // A quoted value may span lines, so the search covers the rest of the file.
                 let opened = here.trim_end().len() - value.len() + 1;
-                let tail = &rest[opened..];
+                let tail = &from_here[opened..];
                 let end = closing(tail, quote).ok_or_else(|| wrong("unterminated quote"))?;
-                line += tail[..end].matches('\n').count() as u32;
-                let value = if quote == '"' { unescaped(&tail[..end]) } else { without_escaped_quotes(&tail[..end]) };
-                (value, quote == '\'', &tail[end + 1..])
+                let quoted = &tail[..end];
+
+                // Another definition may follow on the line of the closing quote.
+                rest = &tail[end + 1..];
+                line = first_line + quoted.matches('\n').count() as u32;
+                if is_literal { without_escaped_quotes(quoted) } else { unescaped(quoted) }
             }
-            _ => {
-                line += 1;
-                (uncommented(value).to_string(), false, below)
-            }
+            _ => uncommented(value).to_string(),
         };
-        let value = if is_literal {
-            value
-        } else {
+
+        if !is_literal {
             let lookup =
                 |name: &str| lookup(name).or_else(|| expansion.copy(variables.get(name)?)).or_else(|| fallback(name));
             let mut missing = Vec::new();
-            let filled = interpolate::fill(&value, &lookup, &mut missing).map_err(|fault| match fault {
-                InterpolationError::Required { name, message } => {
-                    wrong(&format!("the required variable {name} is not set: {message}"))
-                }
-                InterpolationError::Malformed | InterpolationError::TooDeep => {
-                    wrong("invalid ${ expression; use single quotes for literal text")
-                }
-            })?;
-            unset.extend(missing.into_iter().map(|name| (begun, name)));
-            filled
-        };
+            value = interpolate::fill(&value, &lookup, &mut missing).map_err(|error| wrong(&describe(error)))?;
+            unset.extend(missing.into_iter().map(|name| (first_line, name)));
+        }
+
         if expansion.is_exceeded() {
             return Err(wrong(&Expansion::message()));
         }
@@ -129,9 +119,31 @@ pub fn parse(
             return Err(wrong("a value cannot contain a NUL character"));
         }
         variables.insert(name.into(), value);
-        rest = after;
     }
     Ok(unset)
+}
+
+/// Splits `[export] NAME=VALUE` into the name and the value, if any. Without `raw`, a colon also separates them.
+fn split_definition(written: &str, raw: bool) -> (&str, Option<&str>) {
+    let written = match written.strip_prefix("export") {
+        Some(after) if after.starts_with([' ', '\t']) => after.trim_start(),
+        _ => written,
+    };
+
+    let parts = if raw { written.split_once('=') } else { written.split_once(['=', ':']) };
+    match parts {
+        Some((name, value)) => (name.trim_end(), Some(value)),
+        None => (written.trim_end(), None),
+    }
+}
+
+fn describe(error: InterpolationError) -> String {
+    match error {
+        InterpolationError::Required { name, message } => format!("the required variable {name} is not set: {message}"),
+        InterpolationError::Malformed | InterpolationError::TooDeep => {
+            "invalid ${ expression; use single quotes for literal text".into()
+        }
+    }
 }
 
 /// The first line, other than a comment, in which invalid UTF-8 was replaced.

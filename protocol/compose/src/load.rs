@@ -275,21 +275,12 @@ fn include(reader: &mut Reader, root: &mut Node, depth: usize) -> Option<()> {
         reader.error(at, "include", "includes form a cycle or are nested too deeply");
         return None;
     }
+
     let items = reader.items(value, "include", FILES_MAX);
     let mut under = BTreeMap::new();
     for item in items {
         let place = item.place;
-        let (paths, env_files, directory) = match item.value {
-            Value::Scalar(_) => (vec![reader.text(&item, "include")?], Vec::new(), None),
-            _ => {
-                let mut level = reader.level(item, "include", &keys::INCLUDE)?;
-                let mut texts = |reader: &mut Reader, key: &'static str| match level.remove(key) {
-                    Some(entry) => reader.one_or_more(entry.value, &join("include", key)),
-                    None => Vec::new(),
-                };
-                (texts(reader, "path"), texts(reader, "env_file"), texts(reader, "project_directory").pop())
-            }
-        };
+        let Include { paths, env_files, directory } = read_include(reader, item)?;
         if paths.is_empty() {
             reader.error(place, "include", "path is required");
             continue;
@@ -298,16 +289,10 @@ fn include(reader: &mut Reader, root: &mut Node, depth: usize) -> Option<()> {
             reader.error(place, "include.project_directory", "the path is too long");
             return None;
         }
-        let mut sources = Vec::new();
-        for path in paths {
-            let Some(source) = reader.read_relative(place, &path, "include") else { continue };
-            if reader.files() + sources.len() >= FILES_MAX {
-                reader.error(place, "include", format!("an app may consist of at most {FILES_MAX} files"));
-                return None;
-            }
-            sources.push(source);
-        }
+
+        let sources = included_sources(reader, place, paths)?;
         let Some(first) = sources.first() else { continue };
+
         // Paths are relative to a file's directory, so the file `base` need not exist.
         let base = match (directory, reader.base(place).rsplit_once('/')) {
             (None, _) => first.name.clone(),
@@ -316,29 +301,80 @@ fn include(reader: &mut Reader, root: &mut Node, depth: usize) -> Option<()> {
             }
             (Some(directory), _) => format!("{directory}/compose.yaml"),
         };
+
+        // The included project's variables apply only while it loads.
         let outer = reader.scope.clone();
-        if env_files.is_empty() {
-            variables(reader, &base, &[]);
-        } else {
-            let mut found = Vec::new();
-            for path in &env_files {
-                match reader.scope.read_variables(reader.base(place), path) {
-                    Ok(source) => found.push(source),
-                    Err(error) => {
-                        reader.error(place, "include", format!("{}: {}", shown(path), describe_read_error(&error)));
-                    }
-                }
-            }
-            set(reader, found);
-        }
+        set_include_variables(reader, place, &base, &env_files);
         let included = project(reader, sources, &base, depth + 1);
         reader.scope = outer;
-        // Merging takes time in proportion to the definitions so far.
         let included = included?;
-        reader.scope.expansion.charge(root.value.weight()).then_some(())?;
+
+        // Merging takes time in proportion to the definitions so far.
+        if !reader.scope.expansion.charge(root.value.weight()) {
+            return None;
+        }
         add(reader, root, included, place, &mut under);
     }
     Some(())
+}
+
+/// One item of `include`.
+struct Include {
+    paths: Vec<String>,
+    env_files: Vec<String>,
+    /// The value of `project_directory`.
+    directory: Option<String>,
+}
+
+/// Parses an item of `include`, which is a path or a mapping.
+fn read_include(reader: &mut Reader, item: Node) -> Option<Include> {
+    if matches!(item.value, Value::Scalar(_)) {
+        let path = reader.text(&item, "include")?;
+        return Some(Include { paths: vec![path], env_files: Vec::new(), directory: None });
+    }
+
+    let mut level = reader.level(item, "include", &keys::INCLUDE)?;
+    let mut texts = |key: &'static str| match level.remove(key) {
+        Some(entry) => reader.one_or_more(entry.value, &join("include", key)),
+        None => Vec::new(),
+    };
+    let paths = texts("path");
+    let env_files = texts("env_file");
+    let directory = texts("project_directory").pop();
+    Some(Include { paths, env_files, directory })
+}
+
+/// Reads an item's files, and reports and skips the unreadable ones. Returns `None` if there are too many.
+fn included_sources(reader: &mut Reader, place: Position, paths: Vec<String>) -> Option<Vec<Source>> {
+    let mut sources = Vec::new();
+    for path in paths {
+        let Some(source) = reader.read_relative(place, &path, "include") else { continue };
+        if reader.files() + sources.len() >= FILES_MAX {
+            reader.error(place, "include", format!("an app may consist of at most {FILES_MAX} files"));
+            return None;
+        }
+        sources.push(source);
+    }
+    Some(sources)
+}
+
+/// Sets an included project's variables from its `env_files`, or else from the default file next to `base`.
+fn set_include_variables(reader: &mut Reader, place: Position, base: &str, env_files: &[String]) {
+    if env_files.is_empty() {
+        variables(reader, base, &[]);
+        return;
+    }
+
+    let mut found = Vec::new();
+    for path in env_files {
+        match reader.scope.read_variables(reader.base(place), path) {
+            Ok(source) => found.push(source),
+            Err(error) => {
+                reader.error(place, "include", format!("{}: {}", shown(path), describe_read_error(&error)));
+            }
+        }
+    }
+    set(reader, found);
 }
 
 /// Merges an included file into `root`, definition by definition. The including file takes precedence, and

@@ -21,51 +21,30 @@ type ReadAmount = fn(&str) -> Result<u64, String>;
 /// Parses a service. Returns `None` if it is not a mapping.
 pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option<ServiceSpec> {
     let mut service = ServiceSpec { replicas: 1, restart: Restart::Always, ..ServiceSpec::default() };
-    let is_image = |entry: &Entry| entry.key != "image" && suggest::nearest(&entry.key, &["image"]).is_some();
-    let misspelt = matches!(&node.value, Value::Map(entries) if entries.iter().any(is_image));
+
+    // These two look at the mapping as it is written, before `level` consumes it.
+    let resembles_image = |entry: &Entry| entry.key != "image" && suggest::nearest(&entry.key, &["image"]).is_some();
+    let is_image_misspelt = matches!(&node.value, Value::Map(entries) if entries.iter().any(resembles_image));
     super::routes::note_uncloud_ports(reader, &node, path);
     let mut level = reader.level(node, path, &keys::SERVICE)?;
-    let build = level.remove("build");
-    if let Some(build) = &build {
-        let text = |key: &str| level.get(key).and_then(|entry| entry.value.scalar());
-        let read = super::build::read(reader, &build.value, &join(path, "build"), text);
-        reader.builds.insert(path.into(), read);
-    }
-    match (level.remove("image"), build) {
-        (Some(image), _) => service.image = self::image(reader, &image.value, &join(path, "image")).unwrap_or_default(),
-        (None, Some(_)) => service.image = super::build::UNNAMED.into(),
-        // A misspelt `image` key has already been reported.
-        (None, None) if misspelt => {}
-        (None, None) => {
-            let hint = "set image: host for the machine's own programs, or name an imported or registry image";
-            reader.error_with_hint(at, path, "the service has no image", Some(hint.into()));
-        }
-    }
+
+    image_and_build(reader, &mut level, at, path, &mut service, is_image_misspelt);
     if let Some(entry) = level.remove("pull_policy") {
         let path = join(path, "pull_policy");
         service.pull = reader.value(&entry.value, &path, pull_policy).unwrap_or_default();
     }
+
     // `extends` and `profiles` were applied while loading.
     level.remove("extends");
     if let Some(entry) = level.remove("profiles") {
         reader.words(entry.value, &join(path, "profiles"), OPTIONS_MAX);
     }
+
     if let Some(entry) = level.remove("expose") {
-        let path = join(path, "expose");
-        let items = reader.items(entry.value, &path, PORTS_MAX);
-        reader.each_once(&items, &path);
-        for item in &items {
-            let Some(text) = reader.text(item, &path) else { continue };
-            // Compose accepts any text here.
-            match ports::range(&text) {
-                Ok(_) => service.metadata.expose.push(text),
-                Err(_) => {
-                    reader.warn(item.place, &path, format!("ignored: '{}' is not a port or a range", shown(&text)))
-                }
-            }
-        }
+        expose(reader, entry.value, &join(path, "expose"), &mut service);
     }
     service.metadata.labels = super::metadata::container_labels(reader, &mut level, path);
+
     if let Some(entry) = level.remove("command") {
         service.command = command(reader, entry.value, &join(path, "command"));
     }
@@ -73,20 +52,25 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     if let Some(entry) = level.remove("depends_on") {
         service.depends_on = depends::read(reader, entry.value, &join(path, "depends_on"));
     }
+
     let mut has_restart = false;
     if let Some(entry) = level.remove("restart")
         && let Some(restart) = reader.value(&entry.value, &join(path, "restart"), restart)
     {
-        (service.restart, has_restart) = (restart, true);
+        service.restart = restart;
+        has_restart = true;
+        // A count after the colon, as in `on-failure:3`, limits the retries.
         let bound = entry.value.scalar().and_then(|text| text.split_once(':')?.1.parse().ok());
         service.batch.retries = bound.filter(|bound| *bound > 0);
     }
+
     if let Some(entry) = level.remove("ports") {
         service.ports = ports::read(reader, entry.value, &join(path, "ports"));
     }
     if service.ports.is_empty() {
         service.ports = vec![PortSpec { protocol: "tcp".into(), ..PortSpec::default() }];
     }
+
     let pauses = super::traffic::asks_for_pause(level.get("deploy"));
     let mut has_replicas = false;
     if let Some(entry) = level.remove("deploy")
@@ -99,6 +83,7 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     if has_restart {
         reader.restarted.insert(path.into(), at);
     }
+
     if let Some(entry) = level.remove("scale")
         && let Some(count) = reader.value(&entry.value, &join(path, "scale"), replicas)
     {
@@ -107,12 +92,14 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
         }
         service.replicas = count;
     }
+
     as_in_deploy(reader, &mut level, path, &mut service);
     cpu_quota(reader, &mut level, path, &mut service);
     if let Some(entry) = level.remove("platform") {
         let architecture = reader.value(&entry.value, &join(path, "platform"), placement::platform);
         service.placement.architecture = architecture.flatten();
     }
+
     if let Some(entry) = level.remove("logging") {
         super::logging::read(reader, entry.value, &join(path, "logging"), &mut service);
     }
@@ -121,26 +108,74 @@ pub fn read(reader: &mut Reader, node: Node, at: Position, path: &str) -> Option
     networks::read(reader, &mut level, at, path, &mut service);
     hosts::read(reader, &mut level, path, &mut service);
     super::docker_socket::read(reader, &mut level, at, path, &mut service.container.mounts);
+
     if let Some(entry) = level.remove("x-rialto") {
         extension::read(reader, entry.value, &join(path, "x-rialto"), &mut service, has_restart);
     }
     if pauses {
         super::traffic::pause_on_errors(&mut service);
     }
+
     super::protection::of_service(reader, &mut service);
     super::replicas::find_templates(reader, at, path, &mut service);
+    check_whole_service(reader, at, path, &service);
+    Some(service)
+}
+
+/// Parses `image` and `build`. A service needs at least one of them.
+fn image_and_build(
+    reader: &mut Reader,
+    level: &mut BTreeMap<&'static str, Entry>,
+    at: Position,
+    path: &str,
+    service: &mut ServiceSpec,
+    is_image_misspelt: bool,
+) {
+    let build = level.remove("build");
+    if let Some(build) = &build {
+        let text = |key: &str| level.get(key).and_then(|entry| entry.value.scalar());
+        let read = super::build::read(reader, &build.value, &join(path, "build"), text);
+        reader.builds.insert(path.into(), read);
+    }
+
+    match (level.remove("image"), build) {
+        (Some(image), _) => service.image = self::image(reader, &image.value, &join(path, "image")).unwrap_or_default(),
+        (None, Some(_)) => service.image = super::build::UNNAMED.into(),
+        // A misspelt `image` key has already been reported.
+        (None, None) if is_image_misspelt => {}
+        (None, None) => {
+            let hint = "set image: host for the machine's own programs, or name an imported or registry image";
+            reader.error_with_hint(at, path, "the service has no image", Some(hint.into()));
+        }
+    }
+}
+
+fn expose(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec) {
+    let items = reader.items(node, path, PORTS_MAX);
+    reader.each_once(&items, path);
+
+    for item in &items {
+        let Some(text) = reader.text(item, path) else { continue };
+        // Compose accepts any text here.
+        match ports::range(&text) {
+            Ok(_) => service.metadata.expose.push(text),
+            Err(_) => reader.warn(item.place, path, format!("ignored: '{}' is not a port or a range", shown(&text))),
+        }
+    }
+}
+
+/// Reports options that contradict each other, and the permissions that the service needs from a machine.
+fn check_whole_service(reader: &mut Reader, at: Position, path: &str, service: &ServiceSpec) {
     if let Some((field, message)) = service.placement_fault().or_else(|| service.guard_fault()) {
         reader.error(at, &join(path, field), message);
     }
-    for ask in service
-        .container
-        .asks()
-        .into_iter()
-        .filter(|ask| !ask.strip_prefix("bind=").is_some_and(super::local_paths::is_local))
-    {
-        reader.depends(at, path, format!("runs only on machines that allow {ask}"));
+
+    for ask in service.container.asks() {
+        let is_local_bind = ask.strip_prefix("bind=").is_some_and(super::local_paths::is_local);
+        if !is_local_bind {
+            reader.depends(at, path, format!("runs only on machines that allow {ask}"));
+        }
     }
-    Some(service)
 }
 
 /// Parses the short keys that duplicate settings under `deploy`. Both forms may be present if they agree.

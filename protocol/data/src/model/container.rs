@@ -277,36 +277,28 @@ impl Container {
     /// Validates the options. Returns the invalid field and an error message.
     pub fn fault(&self) -> Option<(String, String)> {
         let fault = |field: &str, message: String| Some((field.to_string(), message));
+
         if self.has_user_namespace() && (self.privileged || !self.host_namespaces.is_empty()) {
             let message = "a task with x-rialto.user_namespace cannot be privileged or share a namespace of the host";
             return fault("", message.into());
         }
-        let long = |text: &str| text.len() > VALUE_BYTES_MAX || text.contains('\0');
+
         let lists = [self.group_add.len(), self.tmpfs.len(), self.cap_add.len(), self.cap_drop.len()];
         if lists.into_iter().chain([self.sysctls.len(), self.devices.len()]).any(|length| length > OPTIONS_MAX) {
             return fault("", format!("a list cannot have more than {OPTIONS_MAX} entries"));
         }
-        for (field, value) in
-            [("user", &self.user), ("working_dir", &self.working_dir), ("stop_signal", &self.stop_signal)]
-        {
-            if value.as_deref().is_some_and(long) {
-                return fault(field, "the value is too long or contains a NUL byte".into());
-            }
+
+        if let Some((field, message)) = self.text_fault() {
+            return fault(field, message.into());
         }
-        for (field, words) in [("entrypoint", &self.entrypoint), ("pre_stop", &self.pre_stop)] {
-            if words.iter().flatten().any(|word| word.contains('\0')) {
-                return fault(field, "a command argument cannot contain a NUL byte".into());
-            }
-        }
-        if self.working_dir.as_deref().is_some_and(|path| path_fault(path).is_some()) {
-            return fault("working_dir", "the working directory must be an absolute path without '..'".into());
-        }
+
         if self.pre_start.len() > STEPS_MAX {
             return fault("pre_start", format!("a service cannot have more than {STEPS_MAX} steps"));
         }
         if let Some(message) = self.pre_start.iter().find_map(PreStartStep::fault) {
             return fault("pre_start", message);
         }
+
         if let Some(message) = self.gpus.as_ref().and_then(GpuSelection::fault) {
             return fault("gpus", message);
         }
@@ -318,45 +310,23 @@ impl Container {
                 return fault("tmpfs", message);
             }
         }
+
         for name in self.cap_add.iter().chain(&self.cap_drop) {
             if name != "ALL" && !CAPABILITIES.contains(&name.as_str()) {
                 return fault("cap_add", format!("unknown capability '{name}'"));
             }
         }
-        match &self.seccomp {
-            Seccomp::File(name) => {
-                return fault(
-                    "security_opt",
-                    format!("the client did not send the contents of seccomp profile {name}"),
-                );
-            }
-            Seccomp::Profile { json, open } => match is_open(json) {
-                Ok(is_open) if is_open == *open => {}
-                Ok(_) => {
-                    return fault(
-                        "security_opt",
-                        "the 'open' flag does not match the seccomp profile's default action".into(),
-                    );
-                }
-                Err(message) => return fault("security_opt", message),
-            },
-            Seccomp::Default | Seccomp::Unconfined => {}
+        if let Some(message) = self.seccomp_fault() {
+            return fault("security_opt", message);
         }
+
         for (name, limit) in &self.ulimits {
             if !ULIMITS.contains(&name.as_str()) || limit.soft > limit.hard {
                 return fault("ulimits", format!("{name}: unknown limit, or the soft limit exceeds the hard limit"));
             }
         }
-        for (name, value) in &self.sysctls {
-            if long(value) {
-                return fault("sysctls", format!("{name}: the value is too long or contains a NUL byte"));
-            }
-            if let Some(message) = sysctl_fault(name) {
-                return fault("sysctls", message);
-            }
-            if let Some(shared) = self.host_namespaces.iter().find(|namespace| namespace.has_sysctl(name)) {
-                return fault("sysctls", format!("{name} affects the whole machine with {}: host", shared.key()));
-            }
+        if let Some(message) = self.sysctls_fault() {
+            return fault("sysctls", message);
         }
         for device in &self.devices {
             let wrong = path_fault(&device.host).or_else(|| path_fault(&device.container));
@@ -364,9 +334,65 @@ impl Container {
                 return fault("devices", format!("invalid device {}: use the form /dev/A:/dev/B:rwm", device.host));
             }
         }
-        let health = self.health.as_ref().and_then(HealthCheck::fault).map(|message| ("health".into(), message));
-        health.or_else(|| self.mounts_fault())
+
+        if let Some(message) = self.health.as_ref().and_then(HealthCheck::fault) {
+            return fault("health", message);
+        }
+        self.mounts_fault()
     }
+
+    /// Validates the options that are free text. Returns the invalid field and an error message.
+    fn text_fault(&self) -> Option<(&'static str, &'static str)> {
+        for (field, value) in
+            [("user", &self.user), ("working_dir", &self.working_dir), ("stop_signal", &self.stop_signal)]
+        {
+            if value.as_deref().is_some_and(is_too_long_or_has_nul) {
+                return Some((field, "the value is too long or contains a NUL byte"));
+            }
+        }
+
+        for (field, words) in [("entrypoint", &self.entrypoint), ("pre_stop", &self.pre_stop)] {
+            if words.iter().flatten().any(|word| word.contains('\0')) {
+                return Some((field, "a command argument cannot contain a NUL byte"));
+            }
+        }
+
+        if self.working_dir.as_deref().is_some_and(|path| path_fault(path).is_some()) {
+            return Some(("working_dir", "the working directory must be an absolute path without '..'"));
+        }
+        None
+    }
+
+    fn seccomp_fault(&self) -> Option<String> {
+        match &self.seccomp {
+            Seccomp::File(name) => Some(format!("the client did not send the contents of seccomp profile {name}")),
+            Seccomp::Profile { json, open } => match is_open(json) {
+                Ok(is_open) if is_open == *open => None,
+                Ok(_) => Some("the 'open' flag does not match the seccomp profile's default action".into()),
+                Err(message) => Some(message),
+            },
+            Seccomp::Default | Seccomp::Unconfined => None,
+        }
+    }
+
+    fn sysctls_fault(&self) -> Option<String> {
+        for (name, value) in &self.sysctls {
+            if is_too_long_or_has_nul(value) {
+                return Some(format!("{name}: the value is too long or contains a NUL byte"));
+            }
+            if let Some(message) = sysctl_fault(name) {
+                return Some(message);
+            }
+            if let Some(shared) = self.host_namespaces.iter().find(|namespace| namespace.has_sysctl(name)) {
+                return Some(format!("{name} affects the whole machine with {}: host", shared.key()));
+            }
+        }
+        None
+    }
+}
+
+fn is_too_long_or_has_nul(text: &str) -> bool {
+    text.len() > VALUE_BYTES_MAX || text.contains('\0')
 }
 
 impl Seccomp {
