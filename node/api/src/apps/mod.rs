@@ -28,10 +28,10 @@ use std::collections::BTreeSet;
 use axum::Json;
 use rialto_protocol::api::credentials::masked_conflict;
 use rialto_protocol::api::{
-    App, AppList, CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, RollbackBody, ScaleBody, Tasks,
+    App, AppList, CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, RollbackBody, ScaleBody, TaskRow, Tasks,
     TypedHistory, listed,
 };
-use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::base::ids::{ChangeId, PeerId};
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event::{ClientRequest, Request, ServiceAction};
 use rialto_protocol::model::app::registry_of;
@@ -46,6 +46,7 @@ use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options, Segment, change_id, switch};
 use crate::tasks::blocked::blocked;
 use crate::tasks::progress::{Target, has_ended, is_finished, is_running, is_wanted};
+use crate::tasks::watch::AppSnapshot;
 use crate::tasks::{Until, wait as wait_for};
 use admission::Secrets;
 use validate::{check_app_name, check_replicas, check_service_name, check_spec};
@@ -255,47 +256,84 @@ pub async fn wait(
     Options(options): Options<WaitOptions>,
 ) -> Result<Json<Envelope<Tasks>>, Problem> {
     let WaitOptions { service, until, timeout_ms } = options;
-    let (asked, meant) = (app.clone(), service.clone());
+
+    // Fail at once if no machine could ever run what the request waits for.
+    let app_name = app.clone();
+    let only_service = service.clone();
     let placement_error = api.read(move |view| {
-        let mut spec = view.app(&asked)?.spec;
+        let mut spec = view.app(&app_name)?.spec;
         // A service with no replicas needs no machine.
-        spec.services.retain(|name, spec| spec.replicas > 0 && meant.as_ref().is_none_or(|service| service == name));
+        spec.services.retain(|name, spec| spec.replicas > 0 && only_service.as_ref().is_none_or(|only| only == name));
         placement_error(view, &spec)
     });
     if let Some(problem) = placement_error.await? {
         return Err(problem);
     }
+
     let target = Target::Tasks { app: app.clone(), service: service.clone(), slot: None };
-    let found = wait_for(&api, &app, timeout_ms, |seen| {
-        let has = |app: &&AppSpec| service.as_ref().is_none_or(|service| app.services.contains_key(service));
-        let Some(app) = seen.app.as_deref().filter(has) else { return Some(None) };
-        let done = match until {
-            Until::Running => is_running(&target, app, &seen.rows),
-            Until::Finished => is_finished(&target, Some(app), &seen.rows),
-        };
-        let claims = seen.claims.iter().map(|claim| &claim.row);
-        if !done {
-            return blocked(app, service.as_deref(), &seen.rows, claims).map(|problem| Some(Err(problem)));
+    let check = |seen: &AppSnapshot| wait_outcome(seen, &target, service.as_deref(), until);
+    let (tasks, down_machines) = match wait_for(&api, &app, timeout_ms, check).await? {
+        WaitOutcome::Reached { tasks, down_machines } => (tasks, down_machines),
+        WaitOutcome::Blocked(problem) => return Err(problem),
+        WaitOutcome::NotFound => {
+            return Err(match &service {
+                Some(service) => Problem::not_found(format!("service {app}.{service}")).at("service"),
+                None => no_such_app(&app),
+            });
         }
-        let unreachable = seen.claims.iter().filter(|claim| !claim.reachable && !has_ended(&claim.row));
-        let unstopped = unreachable.filter(|claim| target.means(&claim.row) && !is_wanted(&claim.row, Some(app)));
-        let machines: BTreeSet<_> = unstopped.map(|claim| claim.owner).collect();
-        Some(Some(Ok((seen.rows.iter().filter(|row| target.means(row)).cloned().collect::<Vec<_>>(), machines))))
-    });
-    let (tasks, machines) = found.await?.ok_or_else(|| match &service {
-        Some(service) => Problem::not_found(format!("service {app}.{service}")).at("service"),
-        None => no_such_app(&app),
-    })??;
+    };
+
     api.answer(move |view| {
         // A removed machine never returns.
-        let members = machines.iter().filter(|machine| !view.has_departed(machine));
+        let members = down_machines.iter().filter(|machine| !view.has_departed(machine));
         let names: BTreeSet<String> = members.map(|machine| view.name_of(machine)).collect();
-        let unstopped = (!names.is_empty()).then(|| {
-            format!("tasks of {app} may still run on machines that are down, until those return: {}", listed(names))
-        });
-        Ok(Tasks { tasks, remarks: view.remarks_for(&app).into_iter().chain(unstopped).collect() })
+
+        let mut remarks = view.remarks_for(&app);
+        if !names.is_empty() {
+            let names = listed(names);
+            let remark = format!("tasks of {app} may still run on machines that are down, until those return: {names}");
+            remarks.push(remark);
+        }
+        Ok(Tasks { tasks, remarks })
     })
     .await
+}
+
+/// How a wait ends, unless it times out.
+enum WaitOutcome {
+    /// The app or the service does not exist.
+    NotFound,
+    /// The wait fails before its timeout, with the reason from [`blocked()`].
+    Blocked(Problem),
+    /// The tasks have reached the state.
+    Reached {
+        tasks: Vec<TaskRow>,
+        /// The unreachable machines on which tasks that are no longer wanted may still run.
+        down_machines: BTreeSet<PeerId>,
+    },
+}
+
+/// Judges one snapshot of the app. Returns `None` if the wait continues.
+fn wait_outcome(seen: &AppSnapshot, target: &Target, service: Option<&str>, until: Until) -> Option<WaitOutcome> {
+    let Some(app) = seen.app.as_deref() else { return Some(WaitOutcome::NotFound) };
+    if service.is_some_and(|service| !app.services.contains_key(service)) {
+        return Some(WaitOutcome::NotFound);
+    }
+
+    let is_reached = match until {
+        Until::Running => is_running(target, app, &seen.rows),
+        Until::Finished => is_finished(target, Some(app), &seen.rows),
+    };
+    if !is_reached {
+        let claims = seen.claims.iter().map(|claim| &claim.row);
+        return blocked(app, service, &seen.rows, claims).map(WaitOutcome::Blocked);
+    }
+
+    let unreachable = seen.claims.iter().filter(|claim| !claim.reachable && !has_ended(&claim.row));
+    let unstopped = unreachable.filter(|claim| target.means(&claim.row) && !is_wanted(&claim.row, Some(app)));
+    let down_machines = unstopped.map(|claim| claim.owner).collect();
+    let tasks = seen.rows.iter().filter(|row| target.means(row)).cloned().collect();
+    Some(WaitOutcome::Reached { tasks, down_machines })
 }
 
 /// Returns the reason why no known machine could ever run the app, if there is one.

@@ -137,6 +137,7 @@ fn read(
     if upload.profiles.len() > PROFILES_MAX {
         return Err(Problem::invalid(format!("an upload may have at most {PROFILES_MAX} profiles")).at("profiles"));
     }
+
     let files = Files::take(&mut upload)?;
     let options = Options { profiles: upload.profiles, ..Options::default() };
     let sources = sources(&files, upload.compose_files, &options)?;
@@ -150,11 +151,9 @@ fn read(
             }
         };
     report.warnings = warnings;
-    sources.iter().rev().for_each(|source| report.positions.add(source));
-    let is_other = |path: &String| is_yaml(path) && sources.iter().all(|source| source.name != *path);
-    for path in files.parsed.take().into_iter().filter(is_other) {
-        files.read("", &path).iter().for_each(|source| report.positions.add(source));
-    }
+    add_positions(&files, &sources, report);
+
+    // The request's name for the app comes first, then the file's, and then that of the directory.
     let of_directory = || Some(compose::label_like(&files.directory_name(&first)?));
     let has_implicit_name = upload.app.is_none() && name.is_none();
     let app = upload.app.or(name).or_else(of_directory).filter(|app| check_app_name(app).is_ok());
@@ -162,6 +161,8 @@ fn read(
         report.error("", "the app has no name".into(), "add `name:` to the Compose file, or enter a name");
         return Ok(None);
     };
+
+    // Complete the spec with what the other uploaded files contribute.
     match upload.asked {
         Some(_) => rialto_builds::services::name_images(&app, &mut spec, &builds),
         None => check_builds(&builds, report),
@@ -175,18 +176,26 @@ fn read(
     }
     let secrets = read_secrets(&files, &app, secrets, report);
     let (paths, notes) = paths::resolve(&files, &first, &app, &mut spec, volumes, report);
+
     let mut is_unchanged = false;
-    if let Some(update) = update.filter(|_| report.errors.is_empty()) {
+    if let Some(update) = update
+        && report.errors.is_empty()
+    {
         spec = update.apply(&spec, upload.resolve)?;
         is_unchanged = spec == *update.deployed && secrets.is_empty() && paths.seeds.is_empty() && !upload.resolve;
     }
+
     if report.errors.is_empty()
         && !is_unchanged
         && let Err(problem) = check_spec(&spec)
     {
         report.errors.push(report.locate(problem));
     }
-    let loaded = LoadedApp {
+    if !report.errors.is_empty() {
+        return Ok(None);
+    }
+
+    Ok(Some(LoadedApp {
         app,
         spec,
         secrets,
@@ -197,8 +206,20 @@ fn read(
         resolve: upload.resolve,
         has_implicit_name,
         is_unchanged,
-    };
-    Ok(report.errors.is_empty().then_some(loaded))
+    }))
+}
+
+/// Tells the report where the keys of the parsed files are, so that later errors can name a line.
+fn add_positions(files: &Files, sources: &[Source], report: &mut Report) {
+    for source in sources.iter().rev() {
+        report.positions.add(source);
+    }
+
+    // The parser has also read the files that these include or extend.
+    let is_other = |path: &String| is_yaml(path) && sources.iter().all(|source| source.name != *path);
+    for path in files.parsed.take().into_iter().filter(is_other) {
+        files.read("", &path).iter().for_each(|source| report.positions.add(source));
+    }
 }
 
 /// Reads the Compose files, of which there is at least one.

@@ -46,11 +46,14 @@ pub fn resolve(
     volumes: &[VolumeRow],
     report: &mut Report,
 ) -> (LocalPaths, Vec<String>) {
-    let (mut paths, mut notes) = (LocalPaths::default(), Vec::new());
+    let mut paths = LocalPaths::default();
+    let mut notes = Vec::new();
     let keys = check(files, first, spec, report);
     if !report.errors.is_empty() {
         return (paths, notes);
     }
+
+    // Decide what each path becomes. That depends on the volumes that the app already has.
     let own = format!("{app}/");
     let held =
         volumes.iter().filter(|row| ["here", "down", VOLUME_AWAITED, VOLUME_MISSING].contains(&row.state.as_str()));
@@ -60,9 +63,10 @@ pub fn resolve(
         Some(path) => (format!("/{path}"), files.get(&path).is_some()),
         None => (source.to_string(), false),
     };
-    let mut packed = 0;
     let (roles, ignored) = local_paths::resolve_with_notes(spec, &inspect, &existing);
     notes.extend(ignored);
+
+    let mut packed = 0;
     for (source, role) in roles {
         let path = join(first, &source).unwrap_or_default();
         let mut ship = |holes: &[String], effect: &str| -> io::Result<(usize, String)> {
@@ -74,6 +78,8 @@ pub fn resolve(
             paths.images.insert(image_name(app, &source, &digest), layout);
             Ok((size, format!("{source} ships with the app{effect}")))
         };
+
+        // The outcome is the size of the path's archive, and a note for the user.
         let outcome = match role {
             Role::Shipped { holes } => ship(&holes, ""),
             Role::WritableFile { volume: Some(name) } => {
@@ -81,31 +87,12 @@ pub fn resolve(
             }
             Role::Within { volume, subpath } => Ok((0, format!("{source} is {subpath} in the volume {own}{volume}"))),
             Role::Volume { name } => {
-                let (volume, row) = (format!("{own}{name}"), held.get(name.as_str()));
-                // An interrupted copy leaves an empty volume that no service mounts.
-                let may_be_empty = row.is_none_or(|row| row.state == "here" && row.services.is_empty());
-                let is_content =
-                    |(name, _): (&str, &File)| !name.rsplit('/').next().is_some_and(|name| name.starts_with(".git"));
-                if !may_be_empty && files.below(&path).any(is_content) {
-                    paths.unused.push((source.clone(), volume.clone()));
-                }
-                let note = match (row.is_some(), files.exists(&path)) {
-                    (true, _) => format!("{source} is the volume {volume}, whose data a deploy never overwrites"),
-                    (false, true) => format!("{source} becomes the volume {volume}, filled once from the upload"),
-                    (false, false) => format!("{source} becomes the empty volume {volume}"),
-                };
-                let note = format!("{note}; {}", local_paths::VOLUME_EFFECT);
-                match may_be_empty && files.exists(&path) {
-                    true => pack(files, &path, ".", &[]).map(|archive| {
-                        let size = archive.len();
-                        paths.seeds.insert(volume, archive);
-                        (size, note)
-                    }),
-                    false => Ok((0, note)),
-                }
+                let row = held.get(name.as_str()).copied();
+                mount_as_volume(files, &source, &path, format!("{own}{name}"), row, &mut paths)
             }
             _ => ship(&[], "; tasks write to a separate copy on each machine"),
         };
+
         let message = match outcome {
             Ok((size, note)) if packed + size <= PACKED_BYTES_MAX => {
                 packed += size;
@@ -119,6 +106,39 @@ pub fn resolve(
         break;
     }
     (paths, notes)
+}
+
+/// Makes the uploaded `path`, which the app calls `source`, the initial content of `volume`, unless that may hold data.
+/// `row` is the volume if it exists. Returns the size of the archive and a note for the user.
+fn mount_as_volume(
+    files: &Files,
+    source: &str,
+    path: &str,
+    volume: String,
+    row: Option<&VolumeRow>,
+    paths: &mut LocalPaths,
+) -> io::Result<(usize, String)> {
+    // An interrupted copy leaves an empty volume that no service mounts.
+    let may_be_empty = row.is_none_or(|row| row.state == "here" && row.services.is_empty());
+    let is_content = |(name, _): (&str, &File)| !name.rsplit('/').next().is_some_and(|name| name.starts_with(".git"));
+    if !may_be_empty && files.below(path).any(is_content) {
+        paths.unused.push((source.to_string(), volume.clone()));
+    }
+
+    let note = match (row.is_some(), files.exists(path)) {
+        (true, _) => format!("{source} is the volume {volume}, whose data a deploy never overwrites"),
+        (false, true) => format!("{source} becomes the volume {volume}, filled once from the upload"),
+        (false, false) => format!("{source} becomes the empty volume {volume}"),
+    };
+    let note = format!("{note}; {}", local_paths::VOLUME_EFFECT);
+    if !may_be_empty || !files.exists(path) {
+        return Ok((0, note));
+    }
+
+    let archive = pack(files, path, ".", &[])?;
+    let size = archive.len();
+    paths.seeds.insert(volume, archive);
+    Ok((size, note))
 }
 
 /// Reports the mounts that the upload cannot serve. Returns the key of one mount of each path.

@@ -52,12 +52,14 @@ pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Line
         // Claims of an earlier app with the same name do not belong to this run.
         selector.skip_existing(&watcher.seen);
     }
+
     let mut sent = SentStates::default();
     let mut printing: JoinSet<(String, Option<SuspendedLog>)> = JoinSet::new();
     let slots = Arc::new(Semaphore::new(ENDED_READS_MAX));
     let mut suspended: Vec<SuspendedLog> = Vec::new();
+    // The claims whose output is still being sent. Their final states must wait for it.
     let mut unfinished: BTreeSet<String> = BTreeSet::new();
-    let mut over = pin!(sleep_until_wall(&api, part.until));
+    let mut end_of_range = pin!(sleep_until_wall(&api, part.until));
     let mut earlier: Option<EarlierAttempts> = None;
     loop {
         if watcher.seen.is_framework {
@@ -66,19 +68,23 @@ pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Line
             selector.forget_dropped(&watcher.seen);
             sent.forget_dropped(&watcher.seen);
         }
-        let fresh = match watcher.seen.is_framework && printing.len() >= FRAMEWORK_READS_MAX {
-            true => Vec::new(),
-            false => selector.fresh(&watcher.seen),
-        };
+
+        // Start a reader for each new claim, and for each suspended log whose machine has returned.
+        let is_saturated = watcher.seen.is_framework && printing.len() >= FRAMEWORK_READS_MAX;
+        let fresh = if is_saturated { Vec::new() } else { selector.fresh(&watcher.seen) };
         let earlier = earlier.get_or_insert_with(|| EarlierAttempts::select(&target, &watcher.seen, part, &fresh));
         let fresh = fresh.into_iter().filter(|(claim, _)| !is_run || !watcher.seen.silent.contains(&claim.claim));
         let fresh = fresh.map(|(claim, part)| (claim, LogCursor::start_of(part)));
         for (claim, cursor) in fresh.chain(take_resumable(&mut suspended, &watcher.seen)) {
             let name = claim.claim.hex();
             unfinished.insert(name.clone());
-            let (api, mut watcher, lines) = (api.clone(), watcher.clone(), lines.clone());
+
+            let api = api.clone();
+            let mut watcher = watcher.clone();
+            let lines = lines.clone();
             // There may be a thousand ended logs. Reading all at once would exhaust follower slots and memory.
-            let (slots, earlier) = (slots.clone(), earlier.take(&claim));
+            let slots = slots.clone();
+            let earlier = earlier.take(&claim);
             printing.spawn(async move {
                 if !earlier.is_empty() {
                     let _slot = slots.acquire().await;
@@ -92,10 +98,13 @@ pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Line
                 (name, suspended)
             });
         }
+
         let is_there = deployed.is_none() || watcher.seen.app.is_some();
         if states && is_there && !sent.send_changes(&watcher.seen, &target, &unfinished, &lines).await {
             return;
         }
+
+        // The stream is complete once the tasks have finished and all their output has been sent.
         let seen = &watcher.seen;
         if deployed.is_none() && printing.is_empty() && is_complete(&target, seen) {
             let present = present(seen.rows.iter().filter(|row| target.means(row)));
@@ -105,6 +114,7 @@ pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Line
             }
             return;
         }
+
         tokio::select! {
             changed = watcher.changed() => if !changed {
                 lines.fail(Problem::going_down()).await;
@@ -131,7 +141,7 @@ pub async fn follow(api: Shared, what: Follow, mut watcher: Watcher, lines: Line
                 }
             }
             () = lines.closed() => return,
-            () = &mut over => return,
+            () = &mut end_of_range => return,
             () = api.closing.cancelled() => {
                 lines.fail(Problem::going_down()).await;
                 return;
