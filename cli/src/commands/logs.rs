@@ -45,11 +45,13 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
     let pattern = pattern.transpose().map_err(Failure::usage)?;
     let rows = client.tasks(Some(&logs.name), false).await?.data.tasks;
     let tasks: BTreeSet<&str> = rows.iter().map(|row| row.task.as_str()).collect();
+
     let now = Timestamp::now().as_millisecond().unsigned_abs();
     let ms = |moment: Option<human::Moment>| moment.map(|moment| moment.ms(now));
     let part = Part { tail: logs.tail, since: ms(logs.since), until: ms(logs.until) };
     // There is nothing to follow if `--until` is in the past.
     let follows = logs.follow && part.until.is_none_or(|until| until > now);
+
     let mut printer = Printer { out, many: tasks.len() > 1, timestamps: logs.timestamps, width: 0 };
     let searches = logs.all || pattern.is_some() || part.since.is_some() || part.until.is_some();
     if !follows
@@ -59,52 +61,48 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
     {
         return Ok(exit);
     }
+
     let older = format!("`rialto logs --all {}` also shows older output", logs.name);
-    let opened = match logs.previous {
-        true => client.previous_logs(&logs.name, part).await,
-        false => client.logs(&logs.name, follows, part).await,
+    let opened = if logs.previous {
+        client.previous_logs(&logs.name, part).await
+    } else {
+        client.logs(&logs.name, follows, part).await
     };
-    let mut lines = opened.map_err(|error| {
-        let mut failure = Failure::from(error);
-        if failure.exit == Exit::NotFound {
-            failure.hint = Some(failure.hint.take().map_or(older.clone(), |hint| format!("{hint}; {older}")));
-        }
-        failure
-    })?;
+    let mut lines = opened.map_err(|error| hint_if_not_found(Failure::from(error), &older))?;
     if !rows.is_empty() && rows.iter().all(|row| row.state == "exited" && row.started_at.is_none()) {
         report(format!("{} finished a while ago; {older}", logs.name));
     }
+
     let has_prefix = printer.has_prefix();
-    let mut show = |line: &LogLine| match (&pattern, line) {
-        (Some(pattern), LogLine::Output { task, stream, at, data }) => {
-            let data = STANDARD.encode(pattern.filter(&decode(data)?));
-            let line = LogLine::Output { task: task.clone(), stream: stream.clone(), at: *at, data };
-            if is_mark(&line) { Ok(()) } else { printer.show(&line) }
-        }
-        _ => printer.show(line),
-    };
+    let mut show = |line: &LogLine| show_matching(&mut printer, pattern.as_ref(), line);
+
     let is_json = out.format == Format::Json;
     // The live output of one task is passed on as it arrives, so that prompts and progress bars show.
     let joins = !follows || is_json || has_prefix || pattern.is_some();
     let mut whole = WholeLines::default();
-    let mut merger = match follows {
-        true => Merger::until_markers(
-            rows.iter().filter(|row| row.started_at.is_some()).map(|row| row.task.clone()).collect(),
-        ),
-        false => Merger::until_the_end(),
+    let mut merger = if follows {
+        let started = rows.iter().filter(|row| row.started_at.is_some());
+        Merger::until_markers(started.map(|row| row.task.clone()).collect())
+    } else {
+        Merger::until_the_end()
     };
     let backlog_deadline = Instant::now() + BACKLOG_TIMEOUT;
-    let mut position = (follows && client.can_fail_over()).then(|| LogPosition::new(part, now));
+
+    let mut position = if follows && client.can_fail_over() { Some(LogPosition::new(part, now)) } else { None };
     let mut worst = Exit::Done;
     let ended = loop {
+        // While output is held back, the wait for the next line has a time limit.
         let awaits_backlog = follows && merger.holds;
-        let next = match follows {
-            _ if awaits_backlog => timeout_at(backlog_deadline, lines.next()).await,
-            true if is_json && pattern.is_none() && !whole.is_empty() => {
-                timeout_at(Instant::now() + IDLE_MAX, lines.next()).await
-            }
-            _ => Ok(lines.next().await),
+        let holds_partial_json = follows && is_json && pattern.is_none() && !whole.is_empty();
+        let next = if awaits_backlog {
+            timeout_at(backlog_deadline, lines.next()).await
+        } else if holds_partial_json {
+            timeout_at(Instant::now() + IDLE_MAX, lines.next()).await
+        } else {
+            Ok(lines.next().await)
         };
+
+        // Reopen an interrupted stream, and skip what it repeats.
         let next = match (next, &mut position) {
             (Ok(next), Some(position)) if LogPosition::is_interruption(&next) => {
                 match position.reopen(client, &logs.name).await {
@@ -119,6 +117,8 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
             },
             (next, _) => next,
         };
+
+        // The outer `Err` is the time limit, which releases what was held back.
         let ready = match next {
             Err(_) if awaits_backlog => merger.release(),
             Err(_) => whole.flush(),
@@ -134,11 +134,35 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
         };
         ready.iter().try_for_each(&mut show)?;
     };
+
+    // Show what is still held back, even if the stream ended with an error.
     let mut rest: Vec<LogLine> = whole.flush().into_iter().flat_map(|line| merger.add(line)).collect();
     rest.extend(merger.release());
     rest.iter().try_for_each(&mut show)?;
     ended?;
     Ok(worst)
+}
+
+/// Adds `hint` to a failure that says that something was not found.
+fn hint_if_not_found(mut failure: Failure, hint: &str) -> Failure {
+    if failure.exit == Exit::NotFound {
+        failure.hint = Some(match failure.hint.take() {
+            Some(first) => format!("{first}; {hint}"),
+            None => hint.to_string(),
+        });
+    }
+    failure
+}
+
+/// Prints a line. With a pattern, it prints only the matching part of a task's output.
+fn show_matching(printer: &mut Printer, pattern: Option<&Pattern>, line: &LogLine) -> Result<(), Failure> {
+    let (Some(pattern), LogLine::Output { task, stream, at, data }) = (pattern, line) else {
+        return printer.show(line);
+    };
+
+    let data = STANDARD.encode(pattern.filter(&decode(data)?));
+    let line = LogLine::Output { task: task.clone(), stream: stream.clone(), at: *at, data };
+    if is_mark(&line) { Ok(()) } else { printer.show(&line) }
 }
 
 /// Returns whether a line is the empty marker that ends a task's backlog.

@@ -48,9 +48,15 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
     };
     let task = format!("{app}.{SERVICE}.1");
     let base = service::settings(client, out, &mut run).await?;
-    let (timeout, detach, remove) = (run.timeout, run.detach, run.rm);
-    let (interactive, tty) = (run.container.interactive, run.container.tty);
+
+    // Building the spec consumes the arguments.
+    let timeout = run.timeout;
+    let detach = run.detach;
+    let remove = run.rm;
+    let interactive = run.container.interactive;
+    let tty = run.container.tty;
     super::exec::check_terminal(interactive && tty && !detach)?;
+
     let spec = local_paths::transfer(client, &app, spec::spec(run, base)?).await?;
     let body = RunBody { change: change.hex(), app: app.clone(), spec };
     if detach {
@@ -58,6 +64,8 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
         out.data(&json!({ "task": task, "app": app }), || task.clone())?;
         return Ok(Exit::Done);
     }
+
+    // Start the run. A signal or the deadline can come before the peer's response.
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let mut signals = Signals::listen()?;
     let lines = tokio::select! {
@@ -65,6 +73,8 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
         signal = signals.next() => Err(Stopped::Signal(signal)),
         () = stopping::at(deadline) => Err(Stopped::Late),
     };
+
+    // The input is fed only after the task has started.
     let started = Notify::new();
     let feeding = async {
         if !interactive {
@@ -73,7 +83,8 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
         started.notified().await;
         input::feed(client, &task, tty).await
     };
-    let rest = async {
+
+    let outcome = async {
         match lines {
             Ok(lines) => {
                 let mut following = Following {
@@ -99,11 +110,13 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
             },
         }
     };
+
     let exit = tokio::select! {
-        exit = rest => exit,
+        exit = outcome => exit,
         left = feeding => return left,
         failure = stopping::overdue(&app, deadline) => return Err(failure),
     };
+
     // After a failure of Rialto, the run stays so that its state and output can be examined.
     if remove
         && exit.is_ok()

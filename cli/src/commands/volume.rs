@@ -21,35 +21,13 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
     match volume {
         Volume::Ls { moves: true, .. } | Volume::Moves => super::volume_move::list(client, out).await,
         Volume::Ls { all_namespaces, .. } => list(client, out, all_namespaces).await,
-        Volume::Inspect(OneVolume { name, machine }) => {
-            let row = client.volume(&name, machine.as_deref()).await?.data;
-            let listed = client.volume_list().await?.data.volumes.into_iter().find(|volume| volume.row.id == row.id);
-            match listed.filter(|volume| volume.mirror.is_some()) {
-                Some(mut volume) => {
-                    volume.row = row;
-                    out.data(&volume, || inspected(&volume.row, volume.mirror.as_ref()))
-                }
-                None => out.data(&row, || inspected(&row, None)),
-            }
-        }
+        Volume::Inspect(OneVolume { name, machine }) => inspect(client, out, &name, machine.as_deref()).await,
         Volume::Create { name, machine } => {
             let row = client.make_volume(&name, machine.as_deref()).await?.data;
             report(format!("volume {name} is on {}", row.machine));
             out.data(&row, String::new)
         }
-        Volume::Rm { names, machine, force, yes } => {
-            let mut removed = Vec::new();
-            for name in names {
-                Removal { machine: machine.as_deref(), ..Removal::of(ObjectKind::Volume, &name) }.warn(client).await?;
-                if prompt::is_interactive() && !yes {
-                    prompt::confirm(&format!("delete volume {name} and all its data?"), yes)?;
-                }
-                let row = client.remove_volume(&name, machine.as_deref(), force).await?.data;
-                report(deleted(&row));
-                removed.push(row);
-            }
-            out.data(&removed, String::new)
-        }
+        Volume::Rm { names, machine, force, yes } => remove(client, out, names, machine.as_deref(), force, yes).await,
         Volume::Move(arguments) => super::volume_move::move_volume(client, out, arguments).await,
         Volume::Promote(arguments) => super::volume_copies::promote(client, out, arguments).await,
         Volume::Cancel { name } => super::volume_move::cancel(client, out, &name).await,
@@ -57,25 +35,7 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
             let scrub = super::volume_copies::scrub(client, out, &name, detach);
             super::deadline::follow_within(timeout, &format!("rialto volume inspect {name}"), scrub).await
         }
-        Volume::Release { name, yes } => {
-            Removal::of(ObjectKind::Volume, &name).warn(client).await?;
-            if prompt::is_interactive() && !yes {
-                let question = match awaited(client, &name).await? {
-                    Some(_) => format!("start the tasks of volume {name} without restoring its data?"),
-                    None => {
-                        let machine = client.volume(&name, None).await?.data.machine;
-                        format!("abandon the data of volume {name} on {machine} and start with an empty volume?")
-                    }
-                };
-                prompt::confirm(&question, yes)?;
-            }
-            let row = client.release_volume(&name).await?.data;
-            report(match row.state.as_str() {
-                VOLUME_AWAITED => format!("volume {name} no longer awaits its data; its tasks start without a restore"),
-                _ => format!("released volume {name} on {}; its tasks start with an empty volume", row.machine),
-            });
-            out.data(&row, String::new)
-        }
+        Volume::Release { name, yes } => release(client, out, &name, yes).await,
         Volume::Backup { volume, now: true, .. } => super::volume_backups::back_up(client, out, &volume.name).await,
         Volume::Export { volume, file } | Volume::Backup { volume, file, .. } => backup(client, &volume, &file).await,
         Volume::Backups { name } => super::volume_backups::list(client, out, &name).await,
@@ -86,13 +46,71 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
         Volume::Restore { volume, file, source } => match source.from {
             Some(from) => {
                 let mut body = RestoreBody::new(from);
-                (body.from_volume, body.from_namespace) = (source.from_volume, source.from_namespace);
+                body.from_volume = source.from_volume;
+                body.from_namespace = source.from_namespace;
                 body.machine = volume.machine;
                 volume_snapshots::restore(client, &volume.name, &body).await
             }
             None => super::volume_restore::restore(client, &volume, &file).await,
         },
     }
+}
+
+async fn inspect(client: &Client, out: Output, name: &str, machine: Option<&str>) -> Result<(), Failure> {
+    let row = client.volume(name, machine).await?.data;
+
+    // The state of a mirror comes from the list.
+    let listed = client.volume_list().await?.data.volumes.into_iter().find(|volume| volume.row.id == row.id);
+    match listed.filter(|volume| volume.mirror.is_some()) {
+        Some(mut volume) => {
+            volume.row = row;
+            out.data(&volume, || inspected(&volume.row, volume.mirror.as_ref()))
+        }
+        None => out.data(&row, || inspected(&row, None)),
+    }
+}
+
+async fn remove(
+    client: &Client,
+    out: Output,
+    names: Vec<String>,
+    machine: Option<&str>,
+    force: bool,
+    yes: bool,
+) -> Result<(), Failure> {
+    let mut removed = Vec::new();
+    for name in names {
+        Removal { machine, ..Removal::of(ObjectKind::Volume, &name) }.warn(client).await?;
+        if prompt::is_interactive() && !yes {
+            prompt::confirm(&format!("delete volume {name} and all its data?"), yes)?;
+        }
+
+        let row = client.remove_volume(&name, machine, force).await?.data;
+        report(deleted(&row));
+        removed.push(row);
+    }
+    out.data(&removed, String::new)
+}
+
+async fn release(client: &Client, out: Output, name: &str, yes: bool) -> Result<(), Failure> {
+    Removal::of(ObjectKind::Volume, name).warn(client).await?;
+    if prompt::is_interactive() && !yes {
+        let question = match awaited(client, name).await? {
+            Some(_) => format!("start the tasks of volume {name} without restoring its data?"),
+            None => {
+                let machine = client.volume(name, None).await?.data.machine;
+                format!("abandon the data of volume {name} on {machine} and start with an empty volume?")
+            }
+        };
+        prompt::confirm(&question, yes)?;
+    }
+
+    let row = client.release_volume(name).await?.data;
+    report(match row.state.as_str() {
+        VOLUME_AWAITED => format!("volume {name} no longer awaits its data; its tasks start without a restore"),
+        _ => format!("released volume {name} on {}; its tasks start with an empty volume", row.machine),
+    });
+    out.data(&row, String::new)
 }
 
 /// Describes the result of a removal. The row of an awaited volume names a machine of the old cluster.
