@@ -333,32 +333,47 @@ impl Supervisor {
         mut permit: Option<Permit>,
     ) {
         let _watch = self.parent_cgroups.watch();
+        // When the shim counts as stuck, or `None` before the first stop request.
         let mut stuck_at: Option<Instant> = None;
         let plan = self.dir(claim).read_plan().ok();
+
         // Steps and file servers may take long, and must not hold up the starts of other tasks.
         let is_slow =
             plan.iter().any(|plan| !plan.step_images.is_empty() || !plan.container.mounts.filesystems.is_empty());
-        permit = permit.filter(|_| !is_slow);
+        if is_slow {
+            permit = None;
+        }
+
         let spare_cgroup = plan.as_ref().filter(|plan| plan.is_spare()).map(|plan| plan.cgroup.clone());
         if let Some(cgroup) = spare_cgroup.clone() {
             self.guard_against(claim, cgroup);
         }
+
         let check = plan.as_ref().and_then(Check::of);
         let mut deadline = plan.as_ref().filter(|plan| plan.leased).map(|_| self.config.deadlines.of(claim));
         // Deliver a deadline that was set before the shim started.
         deadline.iter_mut().for_each(watch::Receiver::mark_changed);
+
         let mut health: Option<watch::Receiver<HealthStatus>> = None;
+        // The last report of the running task, or `None` before it has started.
         let mut runs: Option<TaskReport> = None;
+        // When a start that has been recorded but not yet reported must be reported.
         let mut report_at: Option<Instant> = None;
+        // Fires when the pre-stop command has finished.
         let mut preparing: Option<oneshot::Receiver<()>> = None;
-        let (mut archiving, mut log_end) = (None, 0);
+        let mut archiving = None;
+        let mut log_end = 0;
+
         let growth = plan.as_ref().filter(|plan| plan.log_bytes_max == LOG_BYTES_MAX).map(|_| archive::next_step(0));
         for request in [Request::Hello { version: VERSION }, Request::Watch].into_iter().chain(growth) {
             // A dead shim is detected by the read below.
             let _ = shim.send(&request).await;
         }
+
         // Deliver a stop request that arrived before the shim started.
         stop_requests.mark_changed();
+
+        // The loop yields `None` if the shim has died or is stuck, and so cannot say how the task ended.
         let exit = loop {
             tokio::select! {
                 received = shim.receive() => match received {
@@ -374,10 +389,12 @@ impl Supervisor {
                             (None, Some(plan), None) => port_readiness::watch(self, claim, plan, started_at),
                             (known, ..) => known,
                         };
+
                         let now = health.as_ref().map(|health| health.borrow().clone()).unwrap_or_default();
                         let HealthStatus { health, ailment } = now;
                         let report = TaskReport::Running { image_digest: digest, started_at, health, ailment };
                         runs = Some(report.clone());
+
                         if is_new && check.is_none() && plan.as_ref().is_some_and(|plan| plan.listens.is_empty()) {
                             self.table.record(claim, Phase::Live, &report);
                             report_at = Some(Instant::now() + BRIEF);
@@ -386,7 +403,8 @@ impl Supervisor {
                         }
                     }
                     Ok(Some(Response::Output { end })) => {
-                        (archiving, log_end) = (Some(self.archive_closed_files(claim)), end);
+                        archiving = Some(self.archive_closed_files(claim));
+                        log_end = end;
                     }
                     Ok(Some(_)) => {}
                     Ok(None) | Err(_) => break None,
@@ -396,7 +414,8 @@ impl Supervisor {
                 }
                 Some(now) = next_health(&mut health) => {
                     if let Some(TaskReport::Running { health, ailment, .. }) = &mut runs {
-                        (*health, *ailment) = (now.health, now.ailment);
+                        *health = now.health;
+                        *ailment = now.ailment;
                     }
                     if let Some(report) = runs.clone() {
                         self.report_change(claim, Phase::Live, report).await;
@@ -410,10 +429,15 @@ impl Supervisor {
                             let supervisor = self.clone();
                             let _ = self.runtime.spawn_blocking(move || supervisor.kill_spare(claim)).await;
                         }
-                        let first = plan.as_ref().and_then(|plan| plan.container.pre_stop.clone());
+
                         // Run the pre-stop command only for a running task's first stop request. A second request skips
                         // it.
-                        match first.filter(|_| stuck_at.is_none() && runs.is_some()) {
+                        let is_first_request = stuck_at.is_none();
+                        let pre_stop = match &plan {
+                            Some(plan) if is_first_request && runs.is_some() => plan.container.pre_stop.clone(),
+                            _ => None,
+                        };
+                        match pre_stop {
                             Some(command) => preparing = Some(self.prepare_stop(claim, command, stop_by)),
                             None => stop(&mut shim, stop_by).await,
                         }
@@ -447,14 +471,17 @@ impl Supervisor {
                 }
             }
         };
+
         drop(permit);
         let exit = match exit {
             Some(exit) => exit,
             None => self.conclude(claim, runs.clone()).await,
         };
+
         self.memory_guard.forget(claim);
         self.report_start(claim, &mut report_at, &runs).await;
         self.end(claim, &exit, &stop_requests).await;
+
         // While this connection is open, the shim leaves the parent cgroups to the daemon.
         let _ = timeout(STUCK_TIMEOUT, async { while let Ok(Some(_)) = shim.receive().await {} }).await;
     }

@@ -146,6 +146,8 @@ fn bind(program: &Program, spec: &oci::Spec, is_build: bool) -> io::Result<()> {
     };
     let process =
         spec.process().as_ref().ok_or_else(|| io::Error::other("the container's OCI configuration has no process"))?;
+
+    // Give the program its own session and streams, and none of this process's other descriptors.
     nix::unistd::setsid().map_err(failed("session"))?;
     for (at, stream) in program.streams.iter().enumerate() {
         // SAFETY: this process owns its standard descriptors and may replace them.
@@ -157,23 +159,30 @@ fn bind(program: &Program, spec: &oci::Spec, is_build: bool) -> io::Result<()> {
     }
     // SAFETY: the call only marks descriptors as close-on-exec.
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
+
     let system = create_syscall();
     for limit in process.rlimits().iter().flatten() {
         system.set_rlimit(limit).map_err(|error| io::Error::other(format!("cannot set resource limits: {error}")))?;
     }
+
     // Change directory before dropping privileges, as the first process did: the user may lack access to it.
     let moved = nix::unistd::chdir(program.working_dir.as_str());
+
     let groups: Vec<libc::gid_t> = program.user.groups.clone();
     // SAFETY: the length matches the list.
     Errno::result(unsafe { libc::setgroups(groups.len(), groups.as_ptr()) }).map_err(failed("groups"))?;
+
+    // The seccomp filter is loaded last, unless it must be loaded while the process still has its capabilities.
     let mut profile = spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref());
     // A builder runs in a session, and its steps may use `sudo`.
-    if process.no_new_privileges() != Some(true) || is_build && program.user.uid == 0 {
+    if process.no_new_privileges() != Some(true) || (is_build && program.user.uid == 0) {
         // Without `no_new_privs`, loading a filter needs a capability.
         profile.take().map_or(Ok(()), load_profile)?;
     } else {
         set_no_new_privs().map_err(failed("no-new-privileges"))?;
     }
+
+    // Become the user. The capabilities are kept through that change, and reduced below.
     // SAFETY: the call takes only flags.
     Errno::result(unsafe { libc::prctl(libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }).map_err(failed("capabilities"))?;
     // SAFETY: the call takes only integers.
@@ -182,6 +191,7 @@ fn bind(program: &Program, spec: &oci::Spec, is_build: bool) -> io::Result<()> {
     // SAFETY: the call takes only integers.
     Errno::result(unsafe { libc::setresuid(program.user.uid, program.user.uid, program.user.uid) })
         .map_err(failed("user"))?;
+
     let lost = |error| io::Error::other(format!("cannot set capabilities: {error}"));
     capabilities::reset_effective(system.as_ref()).map_err(lost)?;
     if let Some(caps) = process.capabilities() {
@@ -195,17 +205,21 @@ fn bind(program: &Program, spec: &oci::Spec, is_build: bool) -> io::Result<()> {
         }
         capabilities::drop_privileges(&caps, system.as_ref()).map_err(lost)?;
     }
+
     // Retry as the user: on a network file system, root may be the one without access.
     moved
         .or_else(|_| nix::unistd::chdir(program.working_dir.as_str()))
         .map_err(failed(&format!("working directory {}", program.working_dir)))?;
+
     // Set it after changing the user, which would clear it.
     set_pdeathsig(Signal::SIGKILL).map_err(failed("parent-death signal"))?;
-    for signal_ in Signal::iterator().filter(|one| !matches!(one, Signal::SIGKILL | Signal::SIGSTOP)) {
+
+    for signal_ in Signal::iterator().filter(|kind| !matches!(kind, Signal::SIGKILL | Signal::SIGSTOP)) {
         // SAFETY: the default disposition runs none of our code.
         let _ = unsafe { signal(signal_, SigHandler::SigDfl) };
     }
     sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None).map_err(failed("signal mask"))?;
+
     if program.has_reaper {
         set_child_subreaper(true).map_err(failed("subreaper"))?;
     }

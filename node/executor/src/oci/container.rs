@@ -91,16 +91,20 @@ pub fn create(
     streams: Streams,
 ) -> Result<Created, ContainerError> {
     set_network(plan)?;
-    let console = plan.container.tty.then(|| nix::unistd::ttyname(&streams.stdout).ok()).flatten();
+
+    let console = if plan.container.tty { nix::unistd::ttyname(&streams.stdout).ok() } else { None };
     let mut oci_config = describe(plan, hierarchies, root, prepared, users, process, console.as_deref())?;
     // Exec sessions read this copy to apply the same restrictions.
     dir.write_oci_config(&oci_config)?;
+
+    // The library gets a second copy, without the parts that Rialto applies itself.
     let working_dir = defer_working_dir(&mut oci_config, prepared);
     let hook_output = oci_config.hooks().is_some().then(HookOutput::new).transpose()?;
     let (stderr, own_stderr) = match &hook_output {
         Some(output) => (output.writer()?, Some(Arc::new(streams.stderr))),
         None => (streams.stderr, None),
     };
+
     apparmor::leave_host_profiles(&plan.container);
     let (profile, unknown_calls) = match take_profile(plan, &mut oci_config) {
         Some(Filters { profile, unknown_calls }) => (Some(profile), Some(unknown_calls)),
@@ -109,13 +113,19 @@ pub fn create(
     // Without `no_new_privs`, loading a filter needs a capability.
     let borrows_sys_admin =
         unknown_calls.is_some() && plan.container.gains_privileges && lend_sys_admin(&mut oci_config);
+
+    let mut hybrid = HybridCgroups::of(hierarchies, &plan.cgroup);
     // A hook may need the host's view of the cgroups.
-    let hybrid = HybridCgroups::of(hierarchies, &plan.cgroup).filter(|_| oci_config.hooks().is_none());
+    if oci_config.hooks().is_some() {
+        hybrid = None;
+    }
     let limits = hybrid.as_ref().and_then(|_| oci_config.linux_mut().as_mut()?.resources_mut().take());
     oci_config.save(plan.bench.join("config.json"))?;
+
     // A hook must not run before the container is complete.
     let starts_early = profile.is_some() && oci_config.hooks().is_none();
     let (wait, release) = starts_early.then(io::pipe).transpose()?.unzip();
+
     let program = Program {
         shim: Arc::new(Pidfd::of(std::process::id() as i32)?.0),
         init: plan.has_init(),
@@ -136,6 +146,7 @@ pub fn create(
         .with_stderr(stderr)
         .as_init(&plan.bench)
         .with_systemd(false);
+
     let build = || {
         let mut container = builder.build().map_err(|error| with_hook_output(error, hook_output.as_ref()))?;
         if starts_early {
@@ -149,10 +160,7 @@ pub fn create(
         cgroups.limit(&limits)?;
         Ok(created)
     };
-    match can_nest(plan) {
-        true => within_named(hierarchies, &plan.cgroup, build_limited)?,
-        false => build_limited(),
-    }
+    if can_nest(plan) { within_named(hierarchies, &plan.cgroup, build_limited)? } else { build_limited() }
 }
 
 /// Whether a task can create cgroups below its own.

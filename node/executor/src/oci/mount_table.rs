@@ -24,64 +24,63 @@ pub fn prepare(
     users: Option<&Users>,
     console: Option<&Path>,
 ) -> Result<Vec<oci::Mount>, ContainerError> {
-    let of = |kind: &str, at: &str, options: &str| {
-        oci::MountBuilder::default()
-            .typ(kind)
-            .source(kind)
-            .destination(at)
-            .options(options.split(',').map(str::to_owned).collect::<Vec<_>>())
-            .build()
-    };
     let shm_bytes = plan.container.shm_bytes.unwrap_or(64 << 20);
     let sys = if plan.container.privileged { "nosuid,noexec,nodev" } else { "nosuid,noexec,nodev,ro" };
     let mut mounts = vec![
-        of("proc", "/proc", "nosuid,noexec,nodev")?,
-        of("tmpfs", "/dev", "nosuid,strictatime,mode=755,size=65536k")?,
-        of("devpts", "/dev/pts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5")?,
-        of("tmpfs", "/dev/shm", &format!("nosuid,noexec,nodev,mode=1777,size={shm_bytes}"))?,
-        of("mqueue", "/dev/mqueue", "nosuid,noexec,nodev")?,
+        filesystem_mount("proc", "/proc", "nosuid,noexec,nodev")?,
+        filesystem_mount("tmpfs", "/dev", "nosuid,strictatime,mode=755,size=65536k")?,
+        filesystem_mount("devpts", "/dev/pts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5")?,
+        filesystem_mount("tmpfs", "/dev/shm", &format!("nosuid,noexec,nodev,mode=1777,size={shm_bytes}"))?,
+        filesystem_mount("mqueue", "/dev/mqueue", "nosuid,noexec,nodev")?,
     ];
-    let bound = |from: &Path, at: &Path, options: &[&str]| {
-        let mount = oci::MountBuilder::default().typ("bind").source(from).destination(at);
-        mount.options(options.iter().map(|option| option.to_string()).collect::<Vec<_>>()).build()
-    };
+
     if plan.container.host_namespaces.contains(&HostNamespace::Ipc) {
         let shm = Path::new("/dev/shm");
         mounts.retain(|mount| mount.destination() != shm);
-        mounts.push(bound(shm, shm, &["bind", "rprivate", "nosuid", "nodev"])?);
+        mounts.push(bind_mount(shm, shm, &["bind", "rprivate", "nosuid", "nodev"])?);
     }
+
     match users {
-        None => mounts.push(of("sysfs", "/sys", sys)?),
+        None => mounts.push(filesystem_mount("sysfs", "/sys", sys)?),
         // The shim creates the mounts that need the host's root user.
         Some(_) => {
             prepared_mounts::processes(&plan.bench)?;
-            mounts.push(bound(
+            mounts.push(bind_mount(
                 &prepared_mounts::system(&plan.bench)?,
                 Path::new("/sys"),
                 &["rbind", "rprivate", "ro"],
             )?);
             for (from, at) in prepared_mounts::devices(plan)? {
-                mounts.push(bound(&from, &at, &["bind", "rprivate"])?);
+                mounts.push(bind_mount(&from, &at, &["bind", "rprivate"])?);
             }
         }
     }
+
     if users.is_none() && hierarchies.is_unified() {
-        mounts.push(of("cgroup", "/sys/fs/cgroup", sys)?);
+        mounts.push(filesystem_mount("cgroup", "/sys/fs/cgroup", sys)?);
     } else {
         // The library's cgroup v1 mounts would always be writable, and a remapped container cannot mount cgroups.
         let cgroups = prepared_mounts::cgroups(plan, hierarchies)?;
         let options = ["rbind", "rprivate", access(!plan.container.privileged)];
-        mounts.push(bound(&cgroups, Path::new("/sys/fs/cgroup"), &options)?);
+        mounts.push(bind_mount(&cgroups, Path::new("/sys/fs/cgroup"), &options)?);
     }
+
     for name in &prepared.names {
-        mounts.push(bound(&name.from, Path::new(&name.at), &["bind", access(name.read_only), "nosuid", "nodev"])?);
+        mounts.push(bind_mount(&name.from, Path::new(&name.at), &["bind", access(name.read_only), "nosuid", "nodev"])?);
     }
     if let Some(terminal) = console {
-        mounts.push(bound(terminal, Path::new("/dev/console"), &["bind", "nosuid", "noexec"])?);
+        mounts.push(bind_mount(terminal, Path::new("/dev/console"), &["bind", "nosuid", "noexec"])?);
     }
+
     if users.is_none() {
         mounts = early_mounts::make(root, &plan.bench, mounts)?;
     }
+    mounts.extend(task_mounts(plan, root, prepared)?);
+    Ok(mounts)
+}
+
+/// The mounts that the task and its devices ask for.
+fn task_mounts(plan: &Plan, root: &Path, prepared: &PreparedMounts) -> Result<Vec<oci::Mount>, ContainerError> {
     let may_have_devices = plan.container.privileged || plan.mounts.iter().any(Mounted::has_devices);
     let mut own = spec::mounts(&plan.container)?;
     for Mounted { from, at, read_only, .. } in prepared.mounts.iter().filter(|mounted| !host_dev::is_late(mounted)) {
@@ -90,16 +89,28 @@ pub fn prepare(
         if !may_have_devices || statvfs(from).map_or(true, |found| found.flags().contains(FsFlags::ST_NODEV)) {
             options.push("nodev");
         }
-        own.push(bound(from, Path::new(at), &options)?);
+        own.push(bind_mount(from, Path::new(at), &options)?);
     }
+
     if matches!(plan.image, Image::Host) {
         require_mount_points(root, &own)?;
     }
     own.extend(cdi::mounts(&plan.cdi)?);
+
     // Mount parents before their children.
     own.sort_by_key(|mount| mount.destination().components().count());
-    mounts.extend(own);
-    Ok(mounts)
+    Ok(own)
+}
+
+/// A new file system of the type `kind`. Commas separate the `options`.
+fn filesystem_mount(kind: &str, at: &str, options: &str) -> Result<oci::Mount, ContainerError> {
+    let options: Vec<String> = options.split(',').map(str::to_owned).collect();
+    Ok(oci::MountBuilder::default().typ(kind).source(kind).destination(at).options(options).build()?)
+}
+
+fn bind_mount(from: &Path, at: &Path, options: &[&str]) -> Result<oci::Mount, ContainerError> {
+    let options: Vec<String> = options.iter().map(|option| option.to_string()).collect();
+    Ok(oci::MountBuilder::default().typ("bind").source(from).destination(at).options(options).build()?)
 }
 
 /// Fails if a mount needs a new mount point in a read-only directory of the image `host`. The library's error would

@@ -94,6 +94,7 @@ fn run(dir: &TaskDir, gate: Gate, table: Option<ShortTable>) -> io::Result<()> {
     let _ = nix::sys::prctl::set_name(c"rialto-shim");
     // SAFETY: the call takes only an integer.
     unsafe { libc::umask(0o022) };
+
     let listener = take_listener()?;
     let mut plan = dir.read_plan()?;
     if let Some(table) = table {
@@ -106,13 +107,16 @@ fn run(dir: &TaskDir, gate: Gate, table: Option<ShortTable>) -> io::Result<()> {
     if plan.version != VERSION {
         return Err(io::Error::other(format!("unsupported version {} of plan.json", plan.version)));
     }
+
+    // Record which process the shim is before the task starts, so that a later daemon can adopt it.
     let me = Process::of(std::process::id() as i32).ok_or_else(|| io::Error::other("/proc is not mounted"))?;
     let shim_info = ShimInfo { version: VERSION, boot_id: boot_id()?, shim: me, init: None, started_at: None };
     dir.write_shim_info(&shim_info)?;
     dir.reserve_exit()?;
+
     let hierarchies = Hierarchies::find()?;
     let mut control = ControlServer::new(listener);
-    control.docker_socket = plan.docker_api.is_some().then(|| dir.listen_docker()).transpose()?;
+    control.docker_socket = if plan.docker_api.is_some() { Some(dir.listen_docker()?) } else { None };
 
     let mut launcher =
         Launcher { dir, shim_info, hierarchies: &hierarchies, control: &mut control, gate, users: None, mounts: None };
@@ -139,20 +143,24 @@ fn run(dir: &TaskDir, gate: Gate, table: Option<ShortTable>) -> io::Result<()> {
             Exit::failed(reason)
         }
     };
+
     if !plan.container.mounts.filesystems.is_empty() {
         // The report of the exit lets the file server stop, and lets other machines read the task's files.
         namespace = None;
         mounts::flush(&plan);
     }
+
     let sync_exit = dir.write_exit_unsynced(&exit)?;
     unsent::deliver(&plan, &exit);
     control.set(State::Ended { exit });
+
     // A daemon that hears of the exit stores it in the ledger, which these steps would delay.
     let is_watched = control.is_watched();
     if is_watched {
         std::thread::sleep(TEARDOWN_DELAY);
     }
     let synced = sync_exit();
+
     drop(namespace);
     remove_cgroup(&hierarchies, &plan);
     if !control.is_watched() {
