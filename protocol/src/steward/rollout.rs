@@ -3,16 +3,26 @@
 //! Claims show which tasks are old and new, and so give a rollout's progress and its failures. The stewardship record
 //! adds the previous revision and the phase, so that a new steward can continue. Only the timers (batch delay,
 //! monitoring and progress deadline) restart with a new steward.
+//!
+//! This file has the timers and the phases. Two decisions have their own:
+//!
+//! - `failure`: when a rollout has failed.
+//! - `batch`: which tasks are replaced next.
+
+mod batch;
+mod failure;
 
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::time::Now;
-use crate::ledger::index::ClaimEntry;
-use crate::model::{ClaimState, FailureAction, Mode, RolloutCommand, RolloutRequest, Sequence, ServiceSpec};
+use crate::model::traffic::ErrorLimit;
+use crate::model::{FailureAction, Pace, RolloutCommand, RolloutRequest, Sequence, ServiceSpec};
 use crate::wire::StopReason;
 use crate::wire::market::Slot;
 
-use super::readiness::Readiness;
+use super::readiness::{Obstacle, Readiness};
 use super::slot::Outdated;
+
+pub use self::failure::any_failed;
 
 /// The longest that a task on a draining machine waits for its replacement or for the service's other tasks, in ms.
 pub(crate) const LEAVE_MS: u64 = 30_000;
@@ -20,6 +30,7 @@ pub(crate) const LEAVE_MS: u64 = 30_000;
 /// The timers of a service's rollout, which only the current steward has. Times are in monotonic ms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RolloutTimers {
+    /// The revision that the timers belong to, or 0 between rollouts.
     to: u64,
     /// Whether a batch has been started.
     stepped: bool,
@@ -27,8 +38,9 @@ pub struct RolloutTimers {
     calm_since: Option<u64>,
     /// Since when all new tasks are serving.
     whole_since: Option<u64>,
-    /// The number of updated slots at the last progress. `mark_ms` is its time.
+    /// The highest number of updated slots so far. The rollout makes progress when this grows.
     mark: u32,
+    /// The time from which the progress deadline runs.
     mark_ms: u64,
     /// Since when the next task to leave a draining machine has been waiting.
     leaves_since: Option<u64>,
@@ -56,18 +68,34 @@ impl RolloutTimers {
     /// Records the number of tasks on draining machines. An increase restarts the wait, because a replacement itself
     /// may now have to move.
     pub fn leave(&mut self, now: Now, leaving: u32) {
-        if leaving > std::mem::replace(&mut self.leaving, leaving) && self.follows_since.is_some() {
+        if leaving > self.leaving && self.follows_since.is_some() {
             self.follows_since = Some(now.ms);
         }
+        self.leaving = leaving;
     }
 
-    /// Resets the timers for a rollout that begins or reopens.
-    fn reset(self, now: Now, to: u64, updated: u32) -> Self {
-        let RolloutTimers { leaves_since, follows_since, leaving, .. } = self;
-        let (mark, mark_ms) = (updated, now.ms);
+    /// Resets the timers for a rollout that begins or reopens. The timers of a drain keep running.
+    fn reset(&mut self, now: Now, to: u64, updated: u32) {
+        self.to = to;
         // A steward that takes over midway waits as if a batch had just ended.
-        let stepped = updated > 0;
-        RolloutTimers { to, stepped, mark, mark_ms, leaves_since, follows_since, leaving, ..RolloutTimers::default() }
+        self.stepped = updated > 0;
+        self.calm_since = None;
+        self.whole_since = None;
+        self.mark = updated;
+        self.mark_ms = now.ms;
+    }
+
+    fn batch_started(&mut self) {
+        self.stepped = true;
+        self.calm_since = None;
+    }
+
+    /// When the delay after the last batch ends. `None` without a delay, before the first batch, and during a batch.
+    fn delay_ends_ms(&self, delay_ms: u64) -> Option<u64> {
+        if delay_ms == 0 || !self.stepped {
+            return None;
+        }
+        self.calm_since.map(|since| since.saturating_add(delay_ms))
     }
 
     /// When pending replacements exceed their start deadline.
@@ -84,6 +112,7 @@ impl RolloutTimers {
         if moving > 0 && now.ms < due {
             return Err(due);
         }
+
         self.leaves_since = Some(now.ms);
         Ok(())
     }
@@ -115,7 +144,9 @@ pub struct RolloutInput<'a> {
     pub whole: Option<u64>,
     /// The claims to replace, in slot order.
     pub outdated: Vec<Outdated>,
+    /// A user's latest command, which may be for another revision.
     pub order: Option<&'a RolloutRequest>,
+    /// The progress in the stewardship record, which may be of an earlier rollout.
     pub progress: Option<&'a Progress>,
     pub watch: RolloutTimers,
 }
@@ -129,6 +160,7 @@ pub struct Step {
     /// The slots that get a second claim because their machine is draining. It has the revision that a lost task would
     /// get.
     pub follow: Vec<Slot>,
+    /// When to take the next step if nothing changes, in monotonic ms.
     pub look_ms: Option<u64>,
     pub progress: Option<Progress>,
     pub watch: RolloutTimers,
@@ -140,8 +172,9 @@ pub struct Step {
 }
 
 impl Step {
-    fn look(&mut self, ms: u64) {
-        self.look_ms = Some(self.look_ms.map_or(ms, |held| held.min(ms)));
+    /// Asks for the next step no later than `ms`.
+    fn wake_at(&mut self, ms: u64) {
+        self.look_ms = Some(self.look_ms.map_or(ms, |earlier| earlier.min(ms)));
     }
 }
 
@@ -152,336 +185,368 @@ pub fn step(input: RolloutInput<'_>) -> Step {
 }
 
 /// Like [`step`], but stops a task only if its replacement is ready. Adds the tasks of the batch to `prepare`.
-pub(super) fn step_with(input: RolloutInput<'_>, readiness: &Readiness, prepare: &mut Vec<Outdated>) -> Step {
-    let RolloutInput { now, spec, revision, wanted, serving, moving, .. } = input;
-    let mut step = Step::default();
-    // Drains proceed regardless of the rollout's phase.
-    let (leaving, outdated): (Vec<Outdated>, Vec<Outdated>) =
-        input.outdated.into_iter().partition(|one| one.why == StopReason::Draining);
-    let is_settled = leaving.is_empty();
-    let mut watch = input.watch;
-    leave(now, spec, moving, leaving, &mut watch, &mut step);
-    let held = input.progress.filter(|progress| progress.to == revision);
-    let is_on = !outdated.is_empty() || input.gone.is_some() || input.progress.is_some_and(Progress::is_on);
-    if !is_on || wanted == 0 {
+pub(super) fn step_with(mut input: RolloutInput<'_>, readiness: &Readiness, prepare: &mut Vec<Outdated>) -> Step {
+    let mut step = Step { watch: input.watch, ..Step::default() };
+
+    // Drains proceed regardless of the rollout's phase. Only the remaining tasks are the rollout's to replace.
+    let (leaving, staying): (Vec<Outdated>, Vec<Outdated>) =
+        input.outdated.into_iter().partition(|task| task.why == StopReason::Draining);
+    input.outdated = staying;
+    let is_draining = !leaving.is_empty();
+    drain(&input, leaving, &mut step);
+
+    let is_on = !input.outdated.is_empty() || input.gone.is_some() || input.progress.is_some_and(Progress::is_on);
+    if !is_on || input.wanted == 0 {
         step.progress = input.progress.cloned();
         // Clear the target, so that the next rollout resets the timers.
-        step.watch = RolloutTimers { to: 0, ..watch };
+        step.watch.to = 0;
         return step;
     }
-    let order = input.order.filter(|order| order.revision == revision).map(|order| order.word);
-    let back = order == Some(RolloutCommand::Back) || held.is_some_and(|held| held.back);
-    let pace = spec.rollout.pace(back);
-    // A revision on which all tasks serve takes precedence over the record of a steward that may have missed a change.
-    let before = input.progress.filter(|before| before.to != revision);
-    let before = before.map(|before| input.whole.filter(|_| !before.is_on()).unwrap_or(before.last_done()));
-    let from = held.map(|held| held.from).or(before).or(input.older).or(input.gone).unwrap_or(revision);
-    let turn = input.progress.map_or(1, |progress| progress.turn.saturating_add(u64::from(held.is_none())));
-    // Claims are garbage-collected, so keep the recorded failure count.
-    let recorded_failures = held.filter(|held| held.phase == Phase::Failed).map_or(0, |held| held.failed);
-    let failed = input.failed.saturating_add(readiness.failed()).min(wanted).max(recorded_failures);
-    let (updated, total) = (input.updated, wanted);
-    let obstacle = readiness.obstacle();
-    let stop_first = held.filter(|held| held.is_on()).and_then(|held| held.stop_first.clone());
-    let began = began(input.progress, revision, now);
-    // A rollback may carry its cause.
-    let reason = held.filter(|held| held.back && held.phase == Phase::Going).and_then(|held| held.reason.clone());
-    let (to, phase, word) = (revision, Phase::Going, continuing_command(order, held));
-    let mut progress = Progress {
-        from,
-        to,
-        phase,
-        began,
-        back,
-        word,
-        updated,
-        total,
-        failed,
-        reason,
-        blocked: None,
-        stop_first,
-        turn,
-    };
 
-    if watch.to != revision || held.is_some_and(|held| !held.is_on()) {
-        watch = watch.reset(now, revision, updated);
-    }
-    if updated > watch.mark {
-        (watch.mark, watch.mark_ms) = (updated, now.ms);
-    }
-    if held.is_some_and(|held| matches!(held.phase, Phase::Canary | Phase::Paused)) {
-        // Time spent waiting for a user does not count against the progress deadline.
-        watch.mark_ms = now.ms;
-    }
-    watch.calm_since = if moving == 0 { watch.calm_since.or(Some(now.ms)) } else { None };
-
-    // Nor does the delay between batches.
-    let is_retry = pace.order == Sequence::StartFirst && readiness.unplaced && moving == 0;
-    // A batch that found no machine is retried without it.
-    let delay_ms = if is_retry { 0 } else { pace.delay_ms };
-    let due = watch.calm_since.filter(|_| watch.stepped && delay_ms > 0);
-    let due = due.map(|calm| calm.saturating_add(delay_ms));
-    let pauses = due.is_some_and(|due| now.ms < due);
-    if let Some(due) = due.filter(|_| !pauses) {
-        watch.mark_ms = watch.mark_ms.max(due);
-    }
-    let too_many = u64::from(failed) * 1_000_000 > u64::from(pace.max_failure_ppm) * u64::from(total);
-    let over_ms = watch.mark_ms.saturating_add(spec.rollout.progress_deadline_ms());
-    // Batch tasks start and finish continually, so a batch service is updated once no old task is left.
-    let is_whole =
-        outdated.is_empty() && if spec.is_batch() { input.older.is_none() } else { moving == 0 && serving >= wanted };
-    // A revision that is being restored has worked before and needs no canaries.
-    let is_proven = back || from == revision;
-    let has_canaries = spec.rollout.canary > 0 && !is_proven && word.is_none();
-    let canaries = if has_canaries { spec.rollout.canary } else { u32::MAX };
-    let error_limit = spec.options().error_limit.filter(|_| !is_proven);
-    let errors = error_limit.and(readiness.errors.as_ref());
-    let failure_action = match error_limit.filter(|_| errors.is_some()) {
-        Some(limit) if limit.pause => FailureAction::Pause,
-        Some(_) => FailureAction::Rollback,
-        None => pace.failure_action,
-    };
-    let fault = if let Some(held) = held.filter(|held| held.phase == Phase::Failed) {
-        // A failed rollout stays failed until a user intervenes, regardless of its tasks or a change of steward.
-        Some(held.reason.clone().unwrap_or_default())
-    } else if errors.is_some() {
-        errors.cloned()
-    } else if too_many && pace.failure_action != FailureAction::Continue {
-        let cause = obstacle.filter(|obstacle| obstacle.is_failure).map(|obstacle| obstacle.text.clone());
-        cause.or_else(|| Some(format!("{failed} of {total} tasks failed")))
-    } else {
-        (now.ms >= over_ms && !is_whole && !pauses).then(|| match obstacle {
-            Some(obstacle) => format!("no progress before the deadline: {}", obstacle.text),
-            None => "no progress before the deadline".to_string(),
-        })
-    };
-    progress.phase = match fault.filter(|_| word != Some(RolloutCommand::Resume)) {
-        _ if order == Some(RolloutCommand::Pause) => {
-            // Keep the failure reason, so that continuing requires an explicit resume.
-            progress.reason = held.and_then(|held| held.reason.clone());
-            Phase::Paused
-        }
-        // The decision to roll back is final. The restored revision then gets its own rollout.
-        Some(_) if held.is_some_and(|held| held.phase == Phase::Reverting) => Phase::Reverting,
-        Some(reason) => {
-            progress.reason = Some(reason);
-            // A rollout that is already failed was not rolled back because its previous revision is no longer known.
-            let rests = held.is_some_and(|held| held.phase == Phase::Failed);
-            match failure_action {
-                FailureAction::Rollback if from != revision && !rests => {
-                    step.revert = Some(from);
-                    Phase::Reverting
-                }
-                _ => Phase::Failed,
-            }
-        }
-        None if updated >= canaries && !outdated.is_empty() => Phase::Canary,
-        None => Phase::Going,
-    };
+    let rollout = Rollout::new(&input, readiness);
+    let deadline = rollout.update_timers(&mut step.watch);
+    let mut progress = rollout.next_progress();
+    rollout.choose_phase(deadline, &mut progress, &mut step);
 
     if progress.phase == Phase::Going {
-        if is_whole && is_settled {
-            let since = *watch.whole_since.get_or_insert(now.ms);
-            let until = since.saturating_add(pace.monitor_ms);
-            match (spec.rollout.update.is_some() || error_limit.is_some()) && !spec.is_batch() && now.ms < until {
-                true => step.look(until),
-                false => progress.phase = Phase::Done,
-            }
+        let is_complete = rollout.is_complete();
+        if is_complete && !is_draining {
+            progress.phase = rollout.monitor(&mut step);
         } else {
-            watch.whole_since = None;
-            // A slot counts as changed once its old task has stopped, even before the new one runs.
-            let changed = wanted.saturating_sub(outdated.len() as u32);
-            let left = canaries.saturating_sub(changed);
-            // An array at its parallelism limit cannot start a replacement first.
-            let is_full = spec.is_batch() && spec.batch.parallelism > 0;
-            // Neither can a replica, whose volume has one writer.
-            let is_exclusive = spec.container.mounts.has_per_replica();
-            let order = if is_full || is_exclusive { Sequence::StopFirst } else { pace.order };
-            let is_global = spec.mode == Mode::Global;
-            let batch = Batch { parallelism: pace.parallelism, delay_ms, order, left, is_global, readiness };
-            if spec.gang {
-                // A gang is stopped as a whole, once all its replacements are ready.
-                prepare.extend(outdated.iter().filter(|one| one.why == StopReason::Outdated).cloned());
-            } else if batch.advance(now, wanted, serving, moving, &outdated, &mut watch, &mut step, prepare) {
-                let shortage = readiness.shortage.as_deref().unwrap_or_default();
-                progress.stop_first.get_or_insert_with(|| {
-                    format!("fell back to stop-first, because no machine has room for an extra task ({shortage})")
-                });
-            }
-            // Clients take a reason next to failed tasks as the cause of the failure.
-            progress.blocked = obstacle.filter(|one| one.is_failure || failed == 0).map(|one| one.text.clone());
+            step.watch.whole_since = None;
+            rollout.replace_tasks(&mut progress, &mut step, prepare);
         }
-        if !is_whole && now.ms < over_ms {
-            step.look(over_ms);
+
+        // No event marks the deadline, so ask to be woken for it.
+        if !is_complete && input.now.ms < deadline.at_ms {
+            step.wake_at(deadline.at_ms);
         }
     }
-    // A revision that has not started anywhere, and cannot, must not get the slots of lost tasks either.
-    let is_unusable =
-        progress.phase == Phase::Going && obstacle.is_some() && updated == 0 && readiness.ready.is_empty();
-    let most = if is_unusable { 0 } else { may_be_new(spec, progress.phase, canaries) };
-    step.restore = (most < u32::MAX && from != revision).then_some((from, most));
-    step.watch = watch;
+
+    if let Some(limit) = rollout.new_revision_limit(progress.phase)
+        && rollout.from != input.revision
+    {
+        step.restore = Some((rollout.from, limit));
+    }
     step.progress = Some(progress);
     step
 }
 
-/// The command, current or earlier, that lets a rollout continue.
-fn continuing_command(order: Option<RolloutCommand>, held: Option<&Progress>) -> Option<RolloutCommand> {
-    let said = order.filter(|word| matches!(word, RolloutCommand::Promote | RolloutCommand::Resume));
-    // A rollout that finished once needs no canaries when it reopens.
-    let done = held.filter(|held| !held.is_on()).map(|_| RolloutCommand::Promote);
-    said.or(held.and_then(|held| held.word)).or(done)
+/// A rollout that is under way, as one step sees it.
+struct Rollout<'a> {
+    input: &'a RolloutInput<'a>,
+    readiness: &'a Readiness,
+    /// Why some replacement cannot be prepared.
+    obstacle: Option<&'a Obstacle>,
+    /// What the previous step recorded for this revision. `None` in the first step.
+    recorded: Option<&'a Progress>,
+    /// A user's latest command for this revision.
+    command: Option<RolloutCommand>,
+    /// The command that lets the rollout continue: `Promote` past its canaries, or `Resume` also past its failures.
+    approval: Option<RolloutCommand>,
+    is_rollback: bool,
+    /// The service's `update_config`, or its `rollback_config` in a rollback.
+    pace: Pace,
+    /// The revision that a rollback would restore. It equals the new revision if no other is known.
+    from: u64,
+    /// The number of slots in which a new task has failed, or could not get its image, a secret or a mount.
+    failed: u32,
 }
 
-/// The number of slots that may get the new revision without a further command, not counting those that already had it.
-fn may_be_new(spec: &ServiceSpec, phase: Phase, canaries: u32) -> u32 {
-    match phase {
-        Phase::Canary | Phase::Paused | Phase::Failed => 0,
-        // Batch tasks and gangs always start at the current revision.
-        Phase::Going if !spec.is_batch() && !spec.gang => canaries,
-        _ => u32::MAX,
+/// The time at which a rollout fails unless it updates another slot first.
+#[derive(Clone, Copy)]
+struct ProgressDeadline {
+    at_ms: u64,
+    /// Whether the rollout is in the delay between two batches, during which the deadline does not apply.
+    is_suspended: bool,
+}
+
+impl<'a> Rollout<'a> {
+    fn new(input: &'a RolloutInput<'a>, readiness: &'a Readiness) -> Self {
+        let recorded = input.progress.filter(|progress| progress.to == input.revision);
+        let command = input.order.filter(|order| order.revision == input.revision).map(|order| order.word);
+        let is_rollback = command == Some(RolloutCommand::Back) || recorded.is_some_and(|recorded| recorded.back);
+
+        let mut failed = input.failed.saturating_add(readiness.failed()).min(input.wanted);
+        // Claims are garbage-collected, so keep the recorded failure count.
+        if let Some(recorded) = recorded
+            && recorded.phase == Phase::Failed
+        {
+            failed = failed.max(recorded.failed);
+        }
+
+        Rollout {
+            input,
+            readiness,
+            obstacle: readiness.obstacle(),
+            recorded,
+            command,
+            approval: approval(command, recorded),
+            is_rollback,
+            pace: input.spec.rollout.pace(is_rollback),
+            from: previous_revision(input),
+            failed,
+        }
+    }
+
+    /// Brings the timers up to date, and returns the progress deadline.
+    fn update_timers(&self, timers: &mut RolloutTimers) -> ProgressDeadline {
+        let RolloutInput { now, spec, revision, updated, moving, .. } = *self.input;
+
+        if timers.to != revision || self.was_in(Phase::Done) {
+            timers.reset(now, revision, updated);
+        }
+        timers.calm_since = if moving == 0 { timers.calm_since.or(Some(now.ms)) } else { None };
+
+        // The deadline starts anew whenever more slots have a claim of the new revision than ever before.
+        if updated > timers.mark {
+            timers.mark = updated;
+            timers.mark_ms = now.ms;
+        }
+
+        // Time spent waiting for a user does not count against the deadline.
+        if self.was_in(Phase::Canary) || self.was_in(Phase::Paused) {
+            timers.mark_ms = now.ms;
+        }
+
+        // Nor does the delay between batches.
+        let mut is_suspended = false;
+        if let Some(delay_ends_ms) = timers.delay_ends_ms(self.delay_ms()) {
+            if now.ms < delay_ends_ms {
+                is_suspended = true;
+            } else {
+                timers.mark_ms = timers.mark_ms.max(delay_ends_ms);
+            }
+        }
+
+        ProgressDeadline { at_ms: timers.mark_ms.saturating_add(spec.rollout.progress_deadline_ms()), is_suspended }
+    }
+
+    /// The progress to record, before this step has chosen its phase.
+    fn next_progress(&self) -> Progress {
+        let input = self.input;
+
+        let turn = match input.progress {
+            None => 1,
+            Some(same) if same.to == input.revision => same.turn,
+            Some(earlier) => earlier.turn.saturating_add(1),
+        };
+        // A rollback may carry its cause.
+        let reason = match self.recorded {
+            Some(recorded) if recorded.back && recorded.phase == Phase::Going => recorded.reason.clone(),
+            _ => None,
+        };
+        let stop_first = match self.recorded {
+            Some(recorded) if recorded.is_on() => recorded.stop_first.clone(),
+            _ => None,
+        };
+
+        Progress {
+            from: self.from,
+            to: input.revision,
+            phase: Phase::Going,
+            began: began(input.progress, input.revision, input.now),
+            back: self.is_rollback,
+            word: self.approval,
+            updated: input.updated,
+            total: input.wanted,
+            failed: self.failed,
+            reason,
+            blocked: None,
+            stop_first,
+            turn,
+        }
+    }
+
+    /// Decides whether the rollout is paused, has failed, waits for promotion or goes on, in that order.
+    fn choose_phase(&self, deadline: ProgressDeadline, progress: &mut Progress, step: &mut Step) {
+        let input = self.input;
+
+        if self.command == Some(RolloutCommand::Pause) {
+            // Keep the failure reason, so that continuing requires an explicit resume.
+            progress.reason = self.recorded.and_then(|recorded| recorded.reason.clone());
+            progress.phase = Phase::Paused;
+            return;
+        }
+
+        let Some(failure) = self.failure(deadline) else {
+            let awaits_promotion = input.updated >= self.canary_limit() && !input.outdated.is_empty();
+            progress.phase = if awaits_promotion { Phase::Canary } else { Phase::Going };
+            return;
+        };
+
+        // A rollback is requested only once. The restored revision then gets its own rollout.
+        if self.was_in(Phase::Reverting) {
+            progress.phase = Phase::Reverting;
+            return;
+        }
+
+        // With any other action, or without a revision to return to, the rollout stops and waits for a user.
+        progress.reason = Some(failure.reason);
+        if failure.action == FailureAction::Rollback && self.from != input.revision {
+            step.revert = Some(self.from);
+            progress.phase = Phase::Reverting;
+        } else {
+            progress.phase = Phase::Failed;
+        }
+    }
+
+    /// The phase of a complete rollout. It stays open for the monitoring period, in which it can still fail.
+    fn monitor(&self, step: &mut Step) -> Phase {
+        let RolloutInput { now, spec, .. } = *self.input;
+        let complete_since = *step.watch.whole_since.get_or_insert(now.ms);
+        let until_ms = complete_since.saturating_add(self.pace.monitor_ms);
+
+        let is_monitored = (spec.rollout.update.is_some() || self.error_limit().is_some()) && !spec.is_batch();
+        if is_monitored && now.ms < until_ms {
+            step.wake_at(until_ms);
+            Phase::Going
+        } else {
+            Phase::Done
+        }
+    }
+
+    /// Replaces the next tasks, and records what stands in the way.
+    fn replace_tasks(&self, progress: &mut Progress, step: &mut Step, prepare: &mut Vec<Outdated>) {
+        if self.input.spec.gang {
+            // A gang is stopped as a whole, once all its replacements are ready.
+            prepare.extend(self.input.outdated.iter().filter(|task| task.why == StopReason::Outdated).cloned());
+        } else {
+            let fell_back = self.start_batch(step, prepare);
+            if fell_back && progress.stop_first.is_none() {
+                let shortage = self.readiness.shortage.as_deref().unwrap_or_default();
+                progress.stop_first = Some(format!(
+                    "fell back to stop-first, because no machine has room for an extra task ({shortage})"
+                ));
+            }
+        }
+
+        // Clients take a reason next to failed tasks as the cause of the failure.
+        if let Some(obstacle) = self.obstacle
+            && (obstacle.is_failure || self.failed == 0)
+        {
+            progress.blocked = Some(obstacle.text.clone());
+        }
+    }
+
+    /// The number of slots that may get the new revision without a further command, not counting those that already had
+    /// it. `None` if there is no limit.
+    fn new_revision_limit(&self, phase: Phase) -> Option<u32> {
+        let RolloutInput { spec, updated, .. } = *self.input;
+        let is_unusable = self.obstacle.is_some() && updated == 0 && self.readiness.ready.is_empty();
+
+        match phase {
+            Phase::Canary | Phase::Paused | Phase::Failed => Some(0),
+            // A revision that has not started anywhere, and cannot, must not get the slots of lost tasks either.
+            Phase::Going if is_unusable => Some(0),
+            // Batch tasks and gangs always start at the current revision.
+            Phase::Going if spec.is_batch() || spec.gang => None,
+            Phase::Going if self.canary_limit() < u32::MAX => Some(self.canary_limit()),
+            _ => None,
+        }
+    }
+
+    /// Whether the previous step left this rollout in `phase`.
+    fn was_in(&self, phase: Phase) -> bool {
+        self.recorded.is_some_and(|recorded| recorded.phase == phase)
+    }
+
+    /// Whether no task is left to replace, and all desired tasks serve.
+    fn is_complete(&self) -> bool {
+        let input = self.input;
+        if !input.outdated.is_empty() {
+            return false;
+        }
+
+        // Batch tasks start and finish continually, so a batch service is updated once no old task is left.
+        if input.spec.is_batch() { input.older.is_none() } else { input.moving == 0 && input.serving >= input.wanted }
+    }
+
+    /// Whether the revision is being restored. It has worked before, so it needs no canaries and has no error limit.
+    fn is_proven(&self) -> bool {
+        self.is_rollback || self.from == self.input.revision
+    }
+
+    /// The number of updated slots at which the rollout waits for promotion, or `u32::MAX` if it never does.
+    fn canary_limit(&self) -> u32 {
+        let canaries = self.input.spec.rollout.canary;
+        if canaries > 0 && !self.is_proven() && self.approval.is_none() { canaries } else { u32::MAX }
+    }
+
+    /// The limit on the new revision's 5xx responses.
+    fn error_limit(&self) -> Option<ErrorLimit> {
+        if self.is_proven() { None } else { self.input.spec.options().error_limit }
+    }
+
+    /// The delay before the next batch. A batch that found no machine is retried without it.
+    fn delay_ms(&self) -> u64 {
+        let is_retry = self.pace.order == Sequence::StartFirst && self.readiness.unplaced && self.input.moving == 0;
+        if is_retry { 0 } else { self.pace.delay_ms }
     }
 }
 
-/// Moves tasks off draining machines.
+/// The revision that a rollout starts from, or the new revision itself if no other is known.
+fn previous_revision(input: &RolloutInput<'_>) -> u64 {
+    match input.progress {
+        Some(same) if same.to == input.revision => same.from,
+        // The earlier rollout never finished, so its target does not count.
+        Some(earlier) if earlier.is_on() => earlier.last_done(),
+        // A revision on which all tasks serve takes precedence over the record of a steward that may have missed a
+        // change.
+        Some(earlier) => input.whole.unwrap_or(earlier.last_done()),
+        None => input.older.or(input.gone).unwrap_or(input.revision),
+    }
+}
+
+/// The command, current or earlier, that lets a rollout continue.
+fn approval(command: Option<RolloutCommand>, recorded: Option<&Progress>) -> Option<RolloutCommand> {
+    if matches!(command, Some(RolloutCommand::Promote | RolloutCommand::Resume)) {
+        return command;
+    }
+
+    // A rollout that finished once needs no canaries when it reopens.
+    let recorded = recorded?;
+    if recorded.word.is_none() && !recorded.is_on() {
+        return Some(RolloutCommand::Promote);
+    }
+    recorded.word
+}
+
+/// Moves the tasks in `leaving` off their draining machines.
 ///
 /// If two copies may overlap and a machine is found in time, a task stops once its replacement is ready. Otherwise
 /// tasks stop one at a time and then start elsewhere.
-fn leave(
-    now: Now,
-    spec: &ServiceSpec,
-    moving: u32,
-    leaving: Vec<Outdated>,
-    watch: &mut RolloutTimers,
-    step: &mut Step,
-) {
-    let Some(first) = leaving.first() else { return watch.nothing_leaves() };
-    let until = watch.follows_since(now).saturating_add(LEAVE_MS);
-    if spec.may_overlap() && now.ms < until {
-        step.look(until);
-        let (due, later): (Vec<Outdated>, Vec<Outdated>) =
-            leaving.into_iter().partition(|one| one.not_before_ms <= now.ms);
-        later.iter().for_each(|one| step.look(one.not_before_ms));
-        return step.follow.extend(due.into_iter().map(|one| one.slot));
-    }
-    match watch.lets_leave(now, moving) {
-        Ok(()) => step.stop.push((first.owner, first.claim, first.why)),
-        Err(due) => step.look(due),
-    }
-}
+fn drain(input: &RolloutInput<'_>, leaving: Vec<Outdated>, step: &mut Step) {
+    let RolloutInput { now, spec, moving, .. } = *input;
+    let Some(first) = leaving.first() else {
+        step.watch.nothing_leaves();
+        return;
+    };
 
-struct Batch<'a> {
-    parallelism: u32,
-    delay_ms: u64,
-    order: Sequence,
-    /// The number of slots that may still be updated without a further command.
-    left: u32,
-    is_global: bool,
-    readiness: &'a Readiness,
-}
-
-impl Batch<'_> {
-    /// Begins to replace the next tasks. Returns whether start-first fell back to stop-first for one of them.
-    #[allow(clippy::too_many_arguments)]
-    fn advance(
-        &self,
-        now: Now,
-        wanted: u32,
-        serving: u32,
-        moving: u32,
-        outdated: &[Outdated],
-        watch: &mut RolloutTimers,
-        step: &mut Step,
-        prepare: &mut Vec<Outdated>,
-    ) -> bool {
-        let most = if self.parallelism == 0 { wanted } else { self.parallelism };
-        if self.delay_ms > 0 && watch.stepped {
-            // With a delay, one batch finishes before the next begins.
-            let Some(calm) = watch.calm_since else { return false };
-            let due = calm.saturating_add(self.delay_ms);
-            if now.ms < due {
-                step.look(due);
-                return false;
-            }
-        } else if self.delay_ms > 0 && moving > 0 {
-            return false;
-        }
-        let mut room = most.saturating_sub(moving).min(self.left);
-        // The number of serving tasks that may be stopped.
-        let mut spare = (serving + most).saturating_sub(wanted);
-        let readiness = self.readiness;
-        let (mut stop, mut is_ready, mut fell_back) = (Vec::new(), true, false);
-        for one in outdated.iter().filter(|one| one.why == StopReason::Outdated) {
-            if room == 0 {
-                break;
-            }
-            if one.not_before_ms > now.ms {
-                step.look(one.not_before_ms);
-                continue;
-            }
-            if self.is_global && readiness.obstacles.contains_key(&one.slot.slot) {
-                // The obstacle may be on this machine only, so the others go ahead.
-                prepare.push(one.clone());
-                continue;
-            }
-            let starts_first = self.order == Sequence::StartFirst && one.serves;
-            let falls_back = starts_first && spare > 0 && readiness.shortage.is_some() && readiness.needs_place_of(one);
-            if starts_first && !falls_back {
-                step.start.push(one.slot.clone());
-                prepare.extend(readiness.crowded.then(|| one.clone()));
-                (watch.stepped, watch.calm_since) = (true, None);
-            } else if one.serves && spare == 0 {
-                continue;
+    let until_ms = step.watch.follows_since(now).saturating_add(LEAVE_MS);
+    if spec.may_overlap() && now.ms < until_ms {
+        step.wake_at(until_ms);
+        for task in leaving {
+            if task.not_before_ms <= now.ms {
+                step.follow.push(task.slot);
             } else {
-                spare -= u32::from(one.serves);
-                prepare.push(one.clone());
-                match readiness.is_ready(one) {
-                    true => stop.push((one.owner, one.claim, one.why)),
-                    false => is_ready = false,
-                }
-                fell_back |= falls_back;
+                step.wake_at(task.not_before_ms);
             }
-            room -= 1;
         }
-        // The first stop would start the delay, so with a delay the whole batch must be ready.
-        if stop.is_empty() || self.delay_ms > 0 && !is_ready {
-            return false;
-        }
-        step.stop.append(&mut stop);
-        (watch.stepped, watch.calm_since) = (true, None);
-        fell_back
+        return;
+    }
+
+    match step.watch.lets_leave(now, moving) {
+        Ok(()) => step.stop.push((first.owner, first.claim, first.why)),
+        Err(due_ms) => step.wake_at(due_ms),
     }
 }
 
 /// When the rollout of a revision began, in ms since the Unix epoch.
 pub fn began(progress: Option<&Progress>, revision: u64, now: Now) -> u64 {
-    progress.filter(|held| held.to == revision && held.is_on()).map_or(now.wall, |held| held.began)
-}
-
-/// Whether a slot's claim of the new revision failed during monitoring.
-///
-/// Failures from before another revision had the slot, or from before the rollout, belong to an earlier try. A task
-/// that was already running when the rollout began is not part of it.
-pub fn any_failed(now: Now, spec: &ServiceSpec, back: bool, revision: u64, began: u64, entries: &[ClaimEntry]) -> bool {
-    let others = entries.iter().filter(|entry| entry.claim.revision != revision);
-    let since = others.map(|entry| entry.claim.attempt).max();
-    let is_fresh = |entry: &ClaimEntry| match since {
-        // A faulty member may have exhausted the attempt numbers. The time decides in that case.
-        Some(since) if since < u32::MAX => entry.claim.attempt > since,
-        _ => entry.ended_at(now).unwrap_or(entry.claim.accepted_at) > began,
-    };
-    let fresh = |entry: &&ClaimEntry| entry.claim.revision == revision && is_fresh(entry);
-    entries.iter().filter(fresh).any(|entry| has_failed(spec, back, entry))
-}
-
-fn has_failed(spec: &ServiceSpec, back: bool, entry: &ClaimEntry) -> bool {
-    let claim = &entry.claim;
-    let monitor_ms = spec.rollout.pace(back).monitor_ms;
-    let ran = claim.ended_at.unwrap_or(0).saturating_sub(claim.started_at.unwrap_or(u64::MAX));
-    match claim.state {
-        ClaimState::Exited | ClaimState::Failed => ran <= monitor_ms,
-        ClaimState::Running => claim.health == crate::model::Health::Unhealthy,
-        _ => StopReason::of_claim(claim) == Some(StopReason::Unhealthy),
+    match progress {
+        Some(progress) if progress.to == revision && progress.is_on() => progress.began,
+        _ => now.wall,
     }
 }
 

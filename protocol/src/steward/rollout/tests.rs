@@ -1,7 +1,8 @@
 //! Tests for the steps of a rolling update.
 
 use super::*;
-use crate::model::{Claim, Health, Pace, RolloutPolicy, Singleton};
+use crate::ledger::index::ClaimEntry;
+use crate::model::{Claim, ClaimState, Health, RolloutPolicy, Singleton};
 
 fn spec(pace: Pace, canary: u32) -> ServiceSpec {
     let rollout = RolloutPolicy { update: Some(pace), canary, ..RolloutPolicy::default() };

@@ -1,0 +1,113 @@
+//! Decides whether a rollout has failed.
+//!
+//! [`Rollout::failure`] has all the rules. [`any_failed`] tells which slots count as failed for one of them.
+
+use super::{Phase, ProgressDeadline, Rollout};
+use crate::base::time::Now;
+use crate::ledger::index::ClaimEntry;
+use crate::model::{ClaimState, FailureAction, Health, RolloutCommand, ServiceSpec};
+use crate::steward::slot::ran_ms;
+use crate::wire::StopReason;
+
+/// Why a rollout has failed, and what the service's policy asks for in that case.
+pub(super) struct Failure {
+    pub reason: String,
+    pub action: FailureAction,
+}
+
+impl Rollout<'_> {
+    /// The rollout's failure, if it has one.
+    ///
+    /// A rollout fails if its new tasks answer with too many errors, if too many of them fail, or if it makes no
+    /// progress before its deadline. The first of these causes that applies is reported.
+    pub(super) fn failure(&self, deadline: ProgressDeadline) -> Option<Failure> {
+        // A user's `resume` overrides every cause. It is recorded, so it also covers failures that come later.
+        if self.approval == Some(RolloutCommand::Resume) {
+            return None;
+        }
+
+        // A failed rollout stays failed until a user intervenes, regardless of its tasks or a change of steward. It was
+        // not rolled back when it failed, by policy or because its previous revision is no longer known, so it is not
+        // rolled back now.
+        if let Some(recorded) = self.recorded
+            && recorded.phase == Phase::Failed
+        {
+            let reason = recorded.reason.clone().unwrap_or_default();
+            return Some(Failure { reason, action: FailureAction::Pause });
+        }
+
+        self.too_many_errors().or_else(|| self.too_many_failed_tasks()).or_else(|| self.missed_deadline(deadline))
+    }
+
+    /// Fails if the new revision has exceeded the service's limit on 5xx responses. That limit has its own action.
+    fn too_many_errors(&self) -> Option<Failure> {
+        let limit = self.error_limit()?;
+        let reason = self.readiness.errors.clone()?;
+        let action = if limit.pause { FailureAction::Pause } else { FailureAction::Rollback };
+        Some(Failure { reason, action })
+    }
+
+    /// Fails if the share of failed slots is above the tolerated one, which is zero by default.
+    ///
+    /// The action `continue` turns this check off, and no other. It is the action of a service without `update_config`.
+    fn too_many_failed_tasks(&self) -> Option<Failure> {
+        let action = self.pace.failure_action;
+        let failed = self.failed;
+        let total = self.input.wanted;
+
+        let is_tolerated = u64::from(failed) * 1_000_000 <= u64::from(self.pace.max_failure_ppm) * u64::from(total);
+        if is_tolerated || action == FailureAction::Continue {
+            return None;
+        }
+
+        let reason = match self.obstacle {
+            Some(obstacle) if obstacle.is_failure => obstacle.text.clone(),
+            _ => format!("{failed} of {total} tasks failed"),
+        };
+        Some(Failure { reason, action })
+    }
+
+    /// Fails if the progress deadline has passed and the rollout is still incomplete.
+    fn missed_deadline(&self, deadline: ProgressDeadline) -> Option<Failure> {
+        if self.input.now.ms < deadline.at_ms || deadline.is_suspended || self.is_complete() {
+            return None;
+        }
+
+        let reason = match self.obstacle {
+            Some(obstacle) => format!("no progress before the deadline: {}", obstacle.text),
+            None => "no progress before the deadline".to_string(),
+        };
+        Some(Failure { reason, action: self.pace.failure_action })
+    }
+}
+
+/// Whether a slot's claim of the new revision failed during monitoring.
+///
+/// Failures from before another revision had the slot, or from before the rollout, belong to an earlier try. A task
+/// that was already running when the rollout began is not part of it.
+pub fn any_failed(now: Now, spec: &ServiceSpec, back: bool, revision: u64, began: u64, entries: &[ClaimEntry]) -> bool {
+    let of_other_revisions = entries.iter().filter(|entry| entry.claim.revision != revision);
+    let last_other_attempt = of_other_revisions.map(|entry| entry.claim.attempt).max();
+    let is_of_this_try = |entry: &ClaimEntry| match last_other_attempt {
+        // A faulty member may have exhausted the attempt numbers. The time decides in that case.
+        Some(attempt) if attempt < u32::MAX => entry.claim.attempt > attempt,
+        _ => entry.ended_at(now).unwrap_or(entry.claim.accepted_at) > began,
+    };
+
+    entries
+        .iter()
+        .any(|entry| entry.claim.revision == revision && is_of_this_try(entry) && has_failed(spec, back, entry))
+}
+
+/// Whether a task counts against its rollout: it exited within the monitoring period or failed to start, or it is
+/// unhealthy or was stopped for that.
+fn has_failed(spec: &ServiceSpec, is_rollback: bool, entry: &ClaimEntry) -> bool {
+    let claim = &entry.claim;
+    let monitor_ms = spec.rollout.pace(is_rollback).monitor_ms;
+
+    match claim.state {
+        ClaimState::Exited | ClaimState::Failed => ran_ms(claim) <= monitor_ms,
+        ClaimState::Running => claim.health == Health::Unhealthy,
+        _ => StopReason::of_claim(claim) == Some(StopReason::Unhealthy),
+    }
+}
