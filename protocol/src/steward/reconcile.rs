@@ -1,15 +1,18 @@
 //! Reconciles one service: compares its desired state with its claims and returns a plan. This is a pure function of
 //! the ledger.
+//!
+//! A pass evaluates the service's own slots, then those of its runs, and stops the claims that belong to neither.
+//! `revision` then decides which outdated tasks to replace.
+
+mod revision;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cron::{self, Due};
 use super::overlap::RequestedRuns;
 use super::readiness::Readiness;
-use super::rollout::{self, RolloutInput, RolloutTimers};
-use super::slot::{
-    Outdated, SlotContext, SlotStatus, did_well, end, has_worked, loss_of, restore, serves, unwanted, was_up_as,
-};
+use super::rollout::RolloutTimers;
+use super::slot::{Outdated, SlotContext, SlotStatus, end, loss_of, unwanted};
 use super::surplus::stop_surplus;
 use super::{array, gang, ordered, rounds};
 use crate::base::ids::{ClaimId, PeerId};
@@ -20,10 +23,6 @@ use crate::model::rollout::Progress;
 use crate::model::{Claim, ClaimState, Mode, Outcome, RequestedRun, RolloutRequest, ServiceSpec};
 use crate::wire::StopReason;
 use crate::wire::market::Slot;
-
-/// The number of consecutive attempts after which a new revision counts as bad when no old task is left. With back-off,
-/// this takes about 25 s.
-const TRIES: u32 = 9;
 
 /// The cluster state that reconciliation needs in addition to the claims.
 pub trait ClusterState {
@@ -132,8 +131,9 @@ pub enum Wait {
 }
 
 impl Plan {
+    /// Asks for the next pass no later than `ms`.
     pub(crate) fn look(&mut self, ms: u64) {
-        self.look_ms = Some(self.look_ms.map_or(ms, |held| held.min(ms)));
+        self.look_ms = Some(self.look_ms.map_or(ms, |earlier| earlier.min(ms)));
     }
 }
 
@@ -152,98 +152,80 @@ pub(crate) fn reconcile_with(
     readiness: &Readiness,
 ) -> Plan {
     let mut plan = Plan::default();
-    let Some(work) = work else {
+    let Some(mut work) = work else {
         unwanted(claims.values().flatten(), &mut plan);
         return plan;
     };
-    let leaving = || {
-        let stays_on = |entry: &&ClaimEntry| entry.claim.state < ClaimState::Stopping;
-        claims.values().flatten().filter(stays_on).filter(|entry| cluster.draining(&entry.owner)).count() as u32
-    };
-    let mut work = work;
     if work.watch.is_followed() {
-        work.watch.leave(now, leaving());
+        work.watch.leave(now, count_leaving(claims, cluster));
     }
-    let Work { spec, revision, .. } = work;
+    let spec = work.spec;
+    let pass = Pass { now, work: &work, claims, cluster, readiness };
+
     let own = own_slots(&work);
+    let last_round = rounds::last_attempt(&work, claims);
     let mut count = Count::default();
     let mut outdated = Vec::new();
-    let last_round = rounds::last_attempt(&work, claims);
     for name in &own {
-        reconcile_slot(now, &work, name, (0, last_round), claims, cluster, &mut plan, &mut count, &mut outdated);
+        if let Some(task) = pass.reconcile_slot(name, NO_RUN, last_round, &mut count, &mut plan) {
+            outdated.push(task);
+        }
     }
+
     // Do not stop a running gang for a revision that cannot start yet.
-    let is_old = |one: &&Outdated| one.why == StopReason::Outdated;
-    let gang_waits = spec.gang && outdated.iter().filter(is_old).any(|one| !readiness.is_ready(one));
+    let gang_waits =
+        spec.gang && outdated.iter().any(|task| task.why == StopReason::Outdated && !readiness.is_ready(task));
     if spec.gang && work.gate.is_none() && !gang_waits {
-        let finished = |slot: &str| work.outcomes.get(slot).is_some_and(|outcome| outcome.revision == revision);
-        let loss = |entry: &ClaimEntry| super::slot::loss_of(cluster, spec, &entry.owner);
-        let mut leaving = outdated.iter().map(|one| (one.owner, one.claim, one.why)).collect();
-        if last_round.is_none() {
-            gang::plan_gang(spec, claims, work.given, finished, loss, &mut leaving, &mut plan);
-        } else if !gang::stop_outdated(&mut leaving, &mut plan) {
-            rounds::plan(now, &work, claims, loss, &mut plan);
-        }
-        outdated.retain(|one| leaving.iter().any(|(_, claim, _)| *claim == one.claim));
+        pass.reconcile_gang(last_round, &mut outdated, &mut plan);
     }
-    let mut of_own = count;
-    of_own.turns = ordered::withhold(spec, claims, cluster, &mut plan);
-    of_own.turns += plan.missing.len().saturating_sub(room(spec, count.live)) as u32;
-    of_own.moving -= of_own.turns;
-    let mut others = requested_slots(&work);
-    let is_lost = |machine: &PeerId| super::slot::loss_of(cluster, spec, machine) == Loss::Lost;
-    let requested = RequestedRuns::new(now, spec, work.runs, |slot| work.outcomes.get(slot), claims);
-    if let Some(schedule) = &spec.schedule {
-        let due = cron::due_beside(now, spec, schedule, work.cursor, (claims, &requested), is_lost);
-        follow_schedule(now, &work, &due, claims, cluster, &mut plan, &mut count);
-        others.extend(due.run.iter().chain(&due.replaced).flat_map(|instant| due.slots(*instant, spec)));
-        plan.due = Some(due);
-    }
-    for (run, asked) in work.runs.into_iter().flatten() {
-        for name in array::slots(Some(run), asked.size) {
-            reconcile_slot(
-                now,
-                &work,
-                &name,
-                (asked.size, None),
-                claims,
-                cluster,
-                &mut plan,
-                &mut count,
-                &mut Vec::new(),
-            );
-        }
-    }
-    if let Some(due) = plan.due.take() {
-        requested.apply((spec, revision), &due, (claims, work.given), is_lost, &mut plan);
-        plan.due = Some(due);
-    }
-    let wanted: BTreeSet<&str> = own.iter().map(String::as_str).chain(others.iter().map(String::as_str)).collect();
+
+    // A rollout covers only the service's own slots, so take their totals before the runs add theirs.
+    let mut own_count = count;
+    own_count.turns = ordered::withhold(spec, claims, cluster, &mut plan);
+    own_count.turns += plan.missing.len().saturating_sub(room(spec, count.live)) as u32;
+    own_count.moving -= own_count.turns;
+
+    let run_slots = pass.reconcile_runs(&mut count, &mut plan);
+
+    let wanted: BTreeSet<&str> = own.iter().chain(&run_slots).map(String::as_str).collect();
     let displaced = stop_surplus(&work, &wanted, claims, cluster, readiness, &mut plan);
     let keeps_displaced = !displaced.is_empty();
+
     // Displaced tasks have no slot to update, but a rollout reports why they are not replaced.
     if outdated.is_empty() && !readiness.obstacles.is_empty() {
         outdated = displaced;
     }
-    change(now, &work, &own, of_own, outdated, claims, cluster, readiness, &mut plan);
+    pass.roll_out(&own, own_count, outdated, &mut plan);
+
     if gang_waits && work.gate.is_none() {
         plan.missing.clear();
     } else if keeps_displaced && !spec.may_overlap() {
+        // A task in a new slot would overlap with the displaced ones.
         plan.missing.retain(|slot| claims.contains_key(&slot.slot));
     }
-    plan.watch.follow(plan.follows.then(|| work.watch.follows_since(now)));
-    if plan.follows && !work.watch.is_followed() {
-        plan.watch.leave(now, leaving());
-    }
-    plan.watch.overdue_ms(spec).filter(|due| now.ms < *due).into_iter().for_each(|due| plan.look(due));
+
+    pass.time_replacements(&mut plan);
     hold_back(&work, count, &mut plan);
     plan
+}
+
+/// The run size of a slot that belongs to the service itself, and not to a scheduled or requested run.
+const NO_RUN: u32 = 0;
+
+/// What one pass over a service reads.
+struct Pass<'a, C> {
+    now: Now,
+    work: &'a Work<'a>,
+    claims: &'a Slots,
+    cluster: &'a C,
+    readiness: &'a Readiness,
 }
 
 /// Totals over a service's slots.
 #[derive(Clone, Copy, Default)]
 struct Count {
     serving: u32,
+    /// Slots in transition: their task is missing, starting, stopping or being replaced.
     moving: u32,
     /// Tasks that have a claim.
     live: u32,
@@ -251,6 +233,198 @@ struct Count {
     /// Tasks that wait for the parallelism limit or for an earlier replica. They count as neither desired nor in
     /// transition.
     turns: u32,
+}
+
+impl Count {
+    fn add_live(&mut self, serves: bool) {
+        self.live += 1;
+        if serves {
+            self.serving += 1;
+        }
+    }
+}
+
+impl<C: ClusterState> Pass<'_, C> {
+    /// The claims of a slot.
+    fn entries(&self, slot: &str) -> &[ClaimEntry] {
+        self.claims.get(slot).map_or(&[][..], Vec::as_slice)
+    }
+
+    /// Reconciles one slot, and returns its task if that still needs a replacement.
+    ///
+    /// `run_size` is the size of the slot's run, which newer revisions do not affect, or [`NO_RUN`]. For a gang that
+    /// runs in rounds, no attempt up to `last_round` finishes or delays the slot.
+    fn reconcile_slot(
+        &self,
+        name: &str,
+        run_size: u32,
+        last_round: Option<u32>,
+        count: &mut Count,
+        plan: &mut Plan,
+    ) -> Option<Outdated> {
+        let Pass { now, work, cluster, .. } = *self;
+        let Work { spec, revision, .. } = *work;
+        let any_revision = run_size != NO_RUN;
+        let entries = self.entries(name);
+        let outcome = work.outcomes.get(name);
+        let machine = work.machines.and_then(|machines| machines.get(name)).copied();
+
+        if let Some(outcome) = outcome {
+            let is_current = any_revision || outcome.revision == revision;
+            // An outcome from another machine with the same name, such as before a reinstall, does not count here.
+            let is_elsewhere = machine.is_some() && outcome.machine.is_some() && outcome.machine != machine;
+            if is_current && !is_elsewhere {
+                count.finished += 1;
+                end(entries, StopReason::Duplicate, plan);
+                return None;
+            }
+        }
+
+        let floor = last_round.unwrap_or(outcome.map_or(0, |outcome| outcome.attempt));
+        let overdue = work.watch.overdue_ms(spec).is_some_and(|due_ms| due_ms <= now.ms);
+        let context = SlotContext { now, spec, revision, any_revision, floor, of: run_size, machine, overdue, cluster };
+
+        match context.evaluate(name, entries, plan) {
+            SlotStatus::Runs { serves, outdated } => {
+                count.add_live(serves);
+                let is_being_replaced = outdated.is_some() && work.given.contains(name);
+                if !is_being_replaced {
+                    return outdated;
+                }
+                count.moving += 1;
+            }
+            SlotStatus::Waits { serves } => {
+                count.add_live(serves);
+                count.moving += 1;
+            }
+            SlotStatus::Missing(attempt) => {
+                count.moving += 1;
+                if work.given.contains(name) {
+                    count.live += 1;
+                } else {
+                    plan.missing.push(Slot { slot: name.to_string(), attempt, of: run_size });
+                }
+            }
+            SlotStatus::Finished => count.finished += 1,
+        }
+        None
+    }
+
+    /// Plans a gang as a whole. The tasks that this stops are removed from `outdated`.
+    fn reconcile_gang(&self, last_round: Option<u32>, outdated: &mut Vec<Outdated>, plan: &mut Plan) {
+        let Pass { now, work, claims, cluster, .. } = *self;
+        let Work { spec, revision, .. } = *work;
+        let finished = |slot: &str| work.outcomes.get(slot).is_some_and(|outcome| outcome.revision == revision);
+        let loss = |entry: &ClaimEntry| loss_of(cluster, spec, &entry.owner);
+
+        let mut remaining: Vec<_> = outdated.iter().map(|task| (task.owner, task.claim, task.why)).collect();
+        if last_round.is_none() {
+            gang::plan_gang(spec, claims, work.given, finished, loss, &mut remaining, plan);
+        } else if !gang::stop_outdated(&mut remaining, plan) {
+            rounds::plan(now, work, claims, loss, plan);
+        }
+
+        outdated.retain(|task| remaining.iter().any(|(_, claim, _)| *claim == task.claim));
+    }
+
+    /// Reconciles the scheduled and the requested runs, and returns their slots.
+    fn reconcile_runs(&self, count: &mut Count, plan: &mut Plan) -> Vec<String> {
+        let Pass { now, work, claims, cluster, .. } = *self;
+        let Work { spec, revision, .. } = *work;
+        let is_lost = |machine: &PeerId| loss_of(cluster, spec, machine) == Loss::Lost;
+        let mut slots = requested_slots(work);
+        let requested = RequestedRuns::new(now, spec, work.runs, |slot| work.outcomes.get(slot), claims);
+
+        let mut scheduled = None;
+        if let Some(schedule) = &spec.schedule {
+            let due = cron::due_beside(now, spec, schedule, work.cursor, (claims, &requested), is_lost);
+            self.follow_schedule(&due, count, plan);
+            slots.extend(due.run.iter().chain(&due.replaced).flat_map(|instant| due.slots(*instant, spec)));
+            scheduled = Some(due);
+        }
+
+        for (run, request) in work.runs.into_iter().flatten() {
+            for name in array::slots(Some(run), request.size) {
+                self.reconcile_slot(&name, request.size, None, count, plan);
+            }
+        }
+
+        // The schedule's overlap policy also covers the requested runs.
+        if let Some(due) = scheduled {
+            requested.apply((spec, revision), &due, (claims, work.given), is_lost, plan);
+            plan.due = Some(due);
+        }
+        slots
+    }
+
+    /// Reconciles the runs of a schedule like any batch tasks, except that the cursor replaces their outcomes.
+    fn follow_schedule(&self, due: &Due, count: &mut Count, plan: &mut Plan) {
+        let now = self.now;
+        let spec = self.work.spec;
+
+        let outcomes_before = plan.outcomes.len();
+        for instant in &due.run {
+            let run_size = due.size(*instant, spec);
+            for name in due.slots(*instant, spec) {
+                self.reconcile_slot(&name, run_size, None, count, plan);
+            }
+        }
+        plan.outcomes.truncate(outcomes_before);
+
+        for name in due.replaced.iter().flat_map(|instant| due.slots(*instant, spec)) {
+            end(self.entries(&name), StopReason::Replaced, plan);
+        }
+        if !due.replaced.is_empty() {
+            // The next run starts only after the replaced one has ended.
+            plan.missing.clear();
+        }
+
+        let has_finished =
+            |entry: &&ClaimEntry| entry.claim.state == ClaimState::Exited && spec.finishes(entry.claim.exit_code);
+        for (name, entries) in self.claims {
+            let finished = entries.iter().filter(has_finished).count();
+            if finished > 1 && array::instant(name).is_some() {
+                plan.twice.push(name.clone());
+            }
+            // Once a task of a run has finished, stop any duplicates.
+            if finished > 0 {
+                end(entries, StopReason::Duplicate, plan);
+            }
+        }
+
+        if let Some(next) = due.next {
+            let wait_ms = next.saturating_sub(now.wall).max(1);
+            plan.look(now.ms.saturating_add(wait_ms));
+        }
+    }
+
+    /// Starts, continues or clears the timer of the tasks that wait for their replacements.
+    fn time_replacements(&self, plan: &mut Plan) {
+        let Pass { now, work, claims, cluster, .. } = *self;
+
+        if plan.follows {
+            plan.watch.follow(Some(work.watch.follows_since(now)));
+            // If the wait had begun before this pass, the leaving tasks were counted at its start.
+            if !work.watch.is_followed() {
+                plan.watch.leave(now, count_leaving(claims, cluster));
+            }
+        } else {
+            plan.watch.follow(None);
+        }
+
+        // No event marks the end of this wait, so ask to be woken for it.
+        if let Some(due_ms) = plan.watch.overdue_ms(work.spec)
+            && now.ms < due_ms
+        {
+            plan.look(due_ms);
+        }
+    }
+}
+
+/// The number of tasks on draining machines that have not begun to stop.
+fn count_leaving(claims: &Slots, cluster: &impl ClusterState) -> u32 {
+    let is_leaving = |entry: &&ClaimEntry| entry.claim.state < ClaimState::Stopping && cluster.draining(&entry.owner);
+    claims.values().flatten().filter(is_leaving).count() as u32
 }
 
 /// The service's own slots, excluding those of scheduled and requested runs.
@@ -265,284 +439,14 @@ fn own_slots(work: &Work<'_>) -> Vec<String> {
 /// The slots of requested runs.
 fn requested_slots(work: &Work<'_>) -> Vec<String> {
     let runs = work.runs.into_iter().flatten();
-    runs.flat_map(|(run, asked)| array::slots(Some(run), asked.size)).collect()
-}
-
-/// Reconciles one slot. `of` is the size of the slot's run, which newer revisions do not affect, or 0 for one of the
-/// service's own slots. For a gang that runs in rounds, no attempt up to `last_round` finishes or delays the slot.
-#[allow(clippy::too_many_arguments)]
-fn reconcile_slot(
-    now: Now,
-    work: &Work<'_>,
-    name: &str,
-    (of, last_round): (u32, Option<u32>),
-    claims: &Slots,
-    cluster: &impl ClusterState,
-    plan: &mut Plan,
-    count: &mut Count,
-    outdated: &mut Vec<Outdated>,
-) {
-    let Work { spec, revision, .. } = *work;
-    let apart = of > 0;
-    let entries = claims.get(name).map_or(&[][..], Vec::as_slice);
-    let outcome = work.outcomes.get(name);
-    let machine = work.machines.and_then(|machines| machines.get(name)).copied();
-    // An outcome from another machine with the same name, such as before a reinstall, does not count for this one.
-    let is_elsewhere = |outcome: &Outcome| machine.is_some() && outcome.machine.is_some() && outcome.machine != machine;
-    if outcome.is_some_and(|outcome| (apart || outcome.revision == revision) && !is_elsewhere(outcome)) {
-        count.finished += 1;
-        return end(entries, StopReason::Duplicate, plan);
-    }
-    let floor = last_round.unwrap_or(outcome.map_or(0, |outcome| outcome.attempt));
-    let overdue = work.watch.overdue_ms(spec).is_some_and(|due| due <= now.ms);
-    let context = SlotContext { now, spec, revision, any_revision: apart, floor, of, machine, overdue, cluster };
-    match context.look(name, entries, plan) {
-        SlotStatus::Runs { serves, outdated: why } => {
-            count.serving += u32::from(serves);
-            count.live += 1;
-            // A replacement is already being placed.
-            match why.is_some() && work.given.contains(name) {
-                true => count.moving += 1,
-                false => outdated.extend(why),
-            }
-        }
-        SlotStatus::Waits { serves } => {
-            count.serving += u32::from(serves);
-            count.moving += 1;
-            count.live += 1;
-        }
-        SlotStatus::Missing(attempt) => {
-            count.moving += 1;
-            match work.given.contains(name) {
-                true => count.live += 1,
-                false => plan.missing.push(Slot { slot: name.to_string(), attempt, of }),
-            }
-        }
-        SlotStatus::Finished => count.finished += 1,
-    }
-}
-
-/// Reconciles the runs of a schedule like any batch tasks, except that the cursor replaces their outcomes.
-fn follow_schedule(
-    now: Now,
-    work: &Work<'_>,
-    due: &Due,
-    claims: &Slots,
-    cluster: &impl ClusterState,
-    plan: &mut Plan,
-    count: &mut Count,
-) {
-    let before = plan.outcomes.len();
-    for instant in &due.run {
-        let of = due.size(*instant, work.spec);
-        for name in due.slots(*instant, work.spec) {
-            reconcile_slot(now, work, &name, (of, None), claims, cluster, plan, count, &mut Vec::new());
-        }
-    }
-    plan.outcomes.truncate(before);
-    for name in due.replaced.iter().flat_map(|instant| due.slots(*instant, work.spec)) {
-        let entries = claims.get(&name).map_or(&[][..], Vec::as_slice);
-        end(entries, StopReason::Replaced, plan);
-    }
-    if !due.replaced.is_empty() {
-        // The next run starts only after the replaced one has ended.
-        plan.missing.clear();
-    }
-    for (name, entries) in claims {
-        let ended_well =
-            |entry: &&ClaimEntry| entry.claim.state == ClaimState::Exited && work.spec.finishes(entry.claim.exit_code);
-        let ended = entries.iter().filter(ended_well).count();
-        if ended > 1 && array::instant(name).is_some() {
-            plan.twice.push(name.clone());
-        }
-        // Once a task of a run has finished, stop any duplicates.
-        if ended > 0 {
-            end(entries, StopReason::Duplicate, plan);
-        }
-    }
-    if let Some(next) = due.next {
-        plan.look(now.ms.saturating_add(next.saturating_sub(now.wall).max(1)));
-    }
-}
-
-/// Advances the rollout of a newer revision over the service's own slots, `own`.
-#[allow(clippy::too_many_arguments)]
-fn change(
-    now: Now,
-    work: &Work<'_>,
-    own: &[String],
-    count: Count,
-    outdated: Vec<Outdated>,
-    claims: &Slots,
-    cluster: &impl ClusterState,
-    readiness: &Readiness,
-    plan: &mut Plan,
-) {
-    let Work { spec, revision, order, progress, watch, .. } = *work;
-    plan.progress = progress.cloned();
-    plan.watch = watch;
-    let is_on = progress.is_some_and(Progress::is_on);
-    let is_lost = |entry: &ClaimEntry| loss_of(cluster, spec, &entry.owner) == Loss::Lost;
-    let was = |slot: &Slot| claims.get(&slot.slot).and_then(|entries| was_up_as(spec, entries, is_lost));
-    if work.gate.is_some() {
-        plan.gated = true;
-        // A revision that cannot start yet replaces nothing. Running tasks continue, and lost ones are restored at
-        // their old revision.
-        if !spec.is_batch() && !spec.gang {
-            // Restore the most common revision first. Any others follow in later passes.
-            let mut revisions: BTreeMap<u64, u32> = BTreeMap::new();
-            plan.missing.iter().filter_map(was).for_each(|revision| *revisions.entry(revision).or_default() += 1);
-            if let Some((former, _)) = revisions.into_iter().max_by_key(|(_, count)| *count) {
-                let lost = plan.missing.extract_if(.., |slot| was(slot) == Some(former)).collect();
-                restore(now, former, lost, claims, plan);
-            }
-        }
-        // Tasks still leave draining machines.
-        match outdated.iter().find(|one| one.why == StopReason::Draining) {
-            Some(one) => match plan.watch.lets_leave(now, count.moving) {
-                Ok(()) => plan.stop.push((one.owner, one.claim, one.why)),
-                Err(due) => plan.look(due),
-            },
-            None => plan.watch.nothing_leaves(),
-        }
-        return;
-    }
-    let gone =
-        if outdated.is_empty() && !is_on && count.serving == 0 { gone(work, own, claims, is_lost) } else { None };
-    if outdated.is_empty() && !is_on && gone.is_none() {
-        plan.watch.nothing_leaves();
-        return;
-    }
-    let back =
-        order.is_some_and(|order| order.revision == revision && order.word == crate::model::RolloutCommand::Back);
-    let current = |entry: &&ClaimEntry| entry.claim.revision == revision;
-    let began = rollout::began(progress, revision, now);
-    let has_failed = |entries: &[ClaimEntry]| rollout::any_failed(now, spec, back, revision, began, entries);
-    let displaced = || outdated.iter().filter(|one| one.why == StopReason::Unwanted);
-    let wanted =
-        if own.is_empty() { displaced().count() as u32 } else { own.len() as u32 - count.finished - count.turns };
-    let (mut updated, mut failed) = (0, 0);
-    let (mut older, mut good): (BTreeMap<u64, u32>, BTreeMap<u64, u32>) = Default::default();
-    for entries in own.iter().filter_map(|slot| claims.get(slot)) {
-        let last = entries.iter().map(|entry| entry.claim.attempt).max();
-        // A lost machine's claim stays `running` forever, so it counts only until a later attempt exists.
-        let counts = |entry: &&ClaimEntry| Some(entry.claim.attempt) == last || !is_lost(entry);
-        let live = || entries.iter().filter(|entry| !entry.claim.state.has_ended()).filter(counts);
-        updated += u32::from(live().any(|entry| current(&entry)));
-        failed += u32::from(!spec.is_batch() && has_failed(entries));
-        for entry in live().filter(|entry| !current(entry)) {
-            *older.entry(entry.claim.revision).or_default() += 1;
-            *good.entry(entry.claim.revision).or_default() += u32::from(serves(entry));
-        }
-    }
-    for one in displaced() {
-        let entry = claims.get(&one.slot.slot).into_iter().flatten().find(|entry| entry.claim.id == one.claim);
-        entry.into_iter().for_each(|entry| *older.entry(entry.claim.revision).or_default() += 1);
-    }
-    let older = older.into_iter().max_by_key(|(_, count)| *count).map(|(revision, _)| revision);
-    let whole = good.into_iter().find(|(_, count)| *count > 0 && *count >= wanted).map(|(revision, _)| revision);
-    // Slots that a quota withholds may never run, so the rollout covers only the others.
-    let counts_withheld = readiness.at_quota && !spec.is_batch() && !spec.gang;
-    let withheld = own.iter().filter(|slot| counts_withheld && is_unplaced(claims.get(*slot))).count() as u32;
-    let (serving, moving) = (count.serving, count.moving.saturating_sub(withheld));
-    // The slots that have the new revision or are about to get it.
-    let changed = (wanted as usize).saturating_sub(outdated.len() + plan.missing.len());
-    let input = RolloutInput {
-        now,
-        spec,
-        revision,
-        wanted: wanted.saturating_sub(withheld),
-        serving,
-        moving,
-        updated,
-        failed,
-        older,
-        gone,
-        whole,
-        outdated,
-        order,
-        progress,
-        watch,
-    };
-    let step = rollout::step_with(input, readiness, &mut plan.prepare);
-    plan.stop.extend(step.stop);
-    plan.missing.extend(step.follow);
-    step.look_ms.into_iter().for_each(|ms| plan.look(ms));
-    if let Some((former, most)) = step.restore {
-        restore_former(now, work, former, (most as usize).saturating_sub(changed), was, claims, plan);
-    }
-    plan.missing.extend(step.start);
-    (plan.progress, plan.watch, plan.revert) = (step.progress, step.watch, step.revert);
-}
-
-/// Whether a slot has no task, and did not lose its last one to a rollout or a failure.
-fn is_unplaced(entries: Option<&Vec<ClaimEntry>>) -> bool {
-    let entries = || entries.into_iter().flatten().map(|entry| &*entry.claim);
-    let was_dropped = |claim: &Claim| {
-        claim.state >= ClaimState::Preempted || StopReason::of_claim(claim) == Some(StopReason::Unwanted)
-    };
-    entries().all(|claim| claim.state.has_ended())
-        && entries().max_by_key(|claim| claim.attempt).is_none_or(was_dropped)
-}
-
-/// The previous revision of a service whose tasks were all lost just as it changed.
-///
-/// No old task is left to replace, but the new revision may still need a rollback. This returns a revision only once
-/// the new one has failed repeatedly and never worked, because after a power failure many things are missing only
-/// briefly.
-fn gone(work: &Work<'_>, own: &[String], claims: &Slots, is_lost: impl Fn(&ClaimEntry) -> bool) -> Option<u64> {
-    let Work { spec, revision, progress, .. } = *work;
-    if progress.is_some_and(|progress| progress.to == revision) || spec.is_batch() || spec.gang {
-        return None;
-    }
-    let (mut tries, mut revisions) = (0, BTreeMap::<u64, u32>::new());
-    for entries in own.iter().filter_map(|slot| claims.get(slot)) {
-        let (new, old): (Vec<_>, Vec<_>) = entries.iter().cloned().partition(|entry| entry.claim.revision == revision);
-        if new.iter().any(|entry| !is_lost(entry) && did_well(spec, entry)) {
-            return None;
-        }
-        let last = |entries: &[ClaimEntry]| entries.iter().map(|entry| entry.claim.attempt).max().unwrap_or(0);
-        tries = tries.max(last(&new).saturating_sub(last(&old)));
-        let old: Vec<ClaimEntry> = old.into_iter().filter(has_worked).collect();
-        was_up_as(spec, &old, &is_lost).into_iter().for_each(|was| *revisions.entry(was).or_default() += 1);
-    }
-    let most = revisions.into_iter().max_by_key(|(_, count)| *count);
-    most.filter(|_| tries >= TRIES).map(|(revision, _)| revision)
-}
-
-/// Restores missing slots at the old revision while the rollout is paused or on its canaries. Up to `new` of them may
-/// get the new revision.
-fn restore_former(
-    now: Now,
-    work: &Work<'_>,
-    former: u64,
-    new: usize,
-    was: impl Fn(&Slot) -> Option<u64>,
-    claims: &Slots,
-    plan: &mut Plan,
-) {
-    let Work { spec, revision, .. } = *work;
-    let has_finished = |slot: &Slot| {
-        let entries = claims.get(&slot.slot).into_iter().flatten();
-        array::last(spec, entries.filter(|entry| entry.claim.revision == former)).is_some()
-    };
-    // Only slots that last ran the new revision keep it, so scaling up cannot bypass the pause. Batch tasks and gangs
-    // start at the current revision unless they replace a lost task.
-    let is_older = |slot: &Slot| match spec.is_batch() || spec.gang {
-        true => was(slot) == Some(former) && !has_finished(slot),
-        false => was(slot) != Some(revision),
-    };
-    let mut others: Vec<Slot> = plan.missing.extract_if(.., |slot| is_older(slot)).collect();
-    let lost = others.split_off(new.saturating_sub(plan.missing.len()).min(others.len()));
-    plan.missing.append(&mut others);
-    restore(now, former, lost, claims, plan);
+    runs.flat_map(|(run, request)| array::slots(Some(run), request.size)).collect()
 }
 
 /// The number of tasks that can start in addition to `live` ones under the parallelism limit. A gang always starts
 /// whole.
 fn room(spec: &ServiceSpec, live: u32) -> usize {
     match spec.batch.parallelism {
-        most if most > 0 && spec.is_batch() && !spec.gang => most.saturating_sub(live) as usize,
+        limit if limit > 0 && spec.is_batch() && !spec.gang => limit.saturating_sub(live) as usize,
         _ => usize::MAX,
     }
 }
@@ -554,7 +458,9 @@ fn hold_back(work: &Work<'_>, count: Count, plan: &mut Plan) {
             plan.waits.insert(slot.slot, Wait::Depends(gate.to_string()));
         }
     }
-    let room = room(work.spec, count.live + plan.former.1.len() as u32);
+
+    let restored = plan.former.1.len() as u32;
+    let room = room(work.spec, count.live + restored);
     for slot in plan.missing.split_off(room.min(plan.missing.len())) {
         plan.waits.insert(slot.slot, Wait::Turn);
     }

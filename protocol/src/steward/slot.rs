@@ -50,15 +50,12 @@ pub(super) fn loss_of(cluster: &(impl ClusterState + ?Sized), spec: &ServiceSpec
 /// The status of a slot.
 pub enum SlotStatus {
     /// A claim has the slot.
-    Runs {
-        serves: bool,
-        outdated: Option<Outdated>,
-    },
+    Runs { serves: bool, outdated: Option<Outdated> },
     /// The slot is in transition. `serves` is true if a task in it still receives traffic.
-    Waits {
-        serves: bool,
-    },
+    Waits { serves: bool },
+    /// The slot needs a task, with this attempt number.
     Missing(u32),
+    /// The slot has its outcome, and gets no further task.
     Finished,
 }
 
@@ -81,6 +78,16 @@ pub struct SlotContext<'a, S> {
     pub cluster: &'a S,
 }
 
+/// The claims of a slot that have not ended.
+struct OpenClaims<'e> {
+    /// The claims that may keep the slot.
+    live: Vec<&'e ClaimEntry>,
+    /// The claims whose machine is lost, or is no longer the primary of their block volume.
+    lost: Vec<&'e ClaimEntry>,
+    /// Whether some other claim delays a replacement: its machine may still return, or it must stop first.
+    delays_replacement: bool,
+}
+
 impl<S: ClusterState> SlotContext<'_, S> {
     fn is_current(&self, entry: &ClaimEntry) -> bool {
         self.any_revision || entry.claim.revision == self.revision
@@ -100,90 +107,50 @@ impl<S: ClusterState> SlotContext<'_, S> {
         self.cluster.fenced(&entry.owner, &entry.claim)
     }
 
+    fn is_leaving(&self, entry: &ClaimEntry) -> bool {
+        self.cluster.draining(&entry.owner)
+    }
+
     /// Evaluates one slot and adds its actions to `plan`.
-    pub fn look(&self, slot: &str, entries: &[ClaimEntry], plan: &mut Plan) -> SlotStatus {
-        let SlotContext { now, spec, .. } = *self;
-        if let Some(done) = array::last(spec, entries.iter().filter(|entry| self.counts(entry) && self.stands(entry))) {
-            plan.outcomes.push(outcome(slot, done, self.revision, false));
+    pub fn evaluate(&self, slot: &str, entries: &[ClaimEntry], plan: &mut Plan) -> SlotStatus {
+        let counted = entries.iter().filter(|entry| self.counts(entry) && self.stands(entry));
+        if let Some(done) = array::last(self.spec, counted) {
+            let is_lost = false;
+            plan.outcomes.push(outcome(slot, done, self.revision, is_lost));
             end(entries, StopReason::Duplicate, plan);
             return SlotStatus::Finished;
         }
-        let mut live: Vec<&ClaimEntry> = Vec::new();
-        let mut absent = false;
-        let mut lost = Vec::new();
-        for entry in entries.iter().filter(|entry| !entry.claim.state.has_ended()) {
-            match loss_of(self.cluster, spec, &entry.owner) {
-                // The claim is on another machine with the same name, which has its own slot.
-                loss if self.machine.is_some_and(|machine| machine != entry.owner) => {
-                    let ends = loss == Loss::No && entry.claim.state != ClaimState::Stopping;
-                    plan.stop.extend(ends.then_some((entry.owner, entry.claim.id, StopReason::Unwanted)));
-                }
-                // A batch task on a live machine may have finished just before, so its end is awaited.
-                loss if (loss != Loss::No || !spec.is_batch() && !self.is_counted()) && self.is_fenced(entry) => {
-                    let ends = loss == Loss::No && entry.claim.state != ClaimState::Stopping;
-                    plan.stop.extend(ends.then_some((entry.owner, entry.claim.id, StopReason::Astray)));
-                    lost.push(entry);
-                }
-                Loss::No => live.push(entry),
-                Loss::Waits { until_ms } => {
-                    plan.look(until_ms);
-                    plan.waits.insert(slot.into(), Wait::Lost { machine: entry.owner, until_ms });
-                    absent = true;
-                }
-                Loss::Held { until_ms } => {
-                    until_ms.into_iter().for_each(|ms| plan.look(ms));
-                    plan.waits.insert(slot.into(), Wait::Held { machine: entry.owner, until_ms });
-                    absent = true;
-                }
-                Loss::Lost => lost.push(entry),
-            }
-        }
-        let (astray, live): (Vec<_>, Vec<_>) =
-            live.into_iter().partition(|one| self.cluster.astray(&one.owner, &one.claim));
-        let doomed = astray.iter().filter(|entry| entry.claim.state != ClaimState::Stopping);
-        plan.stop.extend(doomed.map(|entry| (entry.owner, entry.claim.id, StopReason::Astray)));
-        let attempts = entries.iter().map(|entry| entry.claim.attempt);
-        let attempt = attempts.max().unwrap_or(0).max(self.floor).saturating_add(1);
+
+        let open = self.classify(slot, entries, plan);
+        let last_attempt = entries.iter().map(|entry| entry.claim.attempt).max().unwrap_or(0);
+        let attempt = last_attempt.max(self.floor).saturating_add(1);
+
         let mut ended: Vec<&ClaimEntry> =
             entries.iter().filter(|entry| self.counts(entry) && entry.claim.state.has_ended()).collect();
         ended.order_by_key(last_first);
-        let (quick, not_before_ms) = back_off(&ended);
-        if !live.is_empty() {
-            return self.keep_one(Slot { slot: slot.into(), attempt, of: self.of }, live, not_before_ms, plan);
+        let (quick_exits, not_before_ms) = back_off(&ended);
+
+        if !open.live.is_empty() {
+            return self.keep_one(Slot { slot: slot.into(), attempt, of: self.of }, open.live, not_before_ms, plan);
         }
-        if absent || !astray.is_empty() {
+        if open.delays_replacement {
             return SlotStatus::Waits { serves: false };
         }
-        let lost_now = lost.iter().filter(|entry| self.is_current(entry)).count() as u32;
-        if let (OnLost::Retry(times), Some(last)) = (spec.on_lost, lost.last())
-            && lost_now > times
-        {
-            plan.outcomes.push(outcome(slot, last, self.revision, true));
+
+        // The slot has no task. It gets another, unless its policies allow no further attempt.
+        let final_outcome = self.lost_for_good(slot, &open.lost).or_else(|| self.failed_for_good(slot, &ended));
+        if let Some(outcome) = final_outcome {
+            plan.outcomes.push(outcome);
             return SlotStatus::Finished;
         }
-        let failed = |last: &&&ClaimEntry| {
-            spec.restart == Restart::No && spec.batch.retries.is_none() && self.was_interrupted(&last.claim)
-        };
-        if let Some(last) = ended.first().filter(failed) {
-            // Either the task never ran, or its machine went down during the run and has returned.
-            let interrupted = last.claim.started_at.is_some();
-            let is_evicted = |claim: &Claim| claim.state >= ClaimState::Stopped && claim.need.is_spare();
-            let times =
-                ended.iter().filter(|one| one.claim.started_at.is_some() && !is_evicted(&one.claim)).count() as u32;
-            let again = match spec.on_lost {
-                OnLost::Replace => true,
-                OnLost::Retry(most) => times <= most,
-            };
-            if !interrupted || !again {
-                plan.outcomes.push(outcome(slot, last, self.revision, interrupted));
-                return SlotStatus::Finished;
-            }
-        }
-        if now.ms < not_before_ms {
+
+        if self.now.ms < not_before_ms {
             plan.look(not_before_ms);
-            plan.waits.insert(slot.into(), Wait::BackOff { times: quick, until_ms: not_before_ms });
+            plan.waits.insert(slot.into(), Wait::BackOff { times: quick_exits, until_ms: not_before_ms });
             return SlotStatus::Waits { serves: false };
         }
+
+        // A machine that was switched off gets time to take its task back, unless the task could not write there.
         if let Some(machine) = last_machine(entries)
             && let Some(until_ms) = self.cluster.awaited(&machine)
             && !entries.iter().any(|entry| entry.owner == machine && self.is_fenced(entry))
@@ -192,7 +159,103 @@ impl<S: ClusterState> SlotContext<'_, S> {
             plan.waits.insert(slot.into(), Wait::SwitchedOff { machine, until_ms });
             return SlotStatus::Waits { serves: false };
         }
+
         SlotStatus::Missing(attempt)
+    }
+
+    /// Classifies the claims that have not ended, and stops those that are on the wrong machine.
+    fn classify<'e>(&self, slot: &str, entries: &'e [ClaimEntry], plan: &mut Plan) -> OpenClaims<'e> {
+        let mut present: Vec<&ClaimEntry> = Vec::new();
+        let mut lost = Vec::new();
+        let mut has_absent = false;
+        for entry in entries.iter().filter(|entry| !entry.claim.state.has_ended()) {
+            let loss = loss_of(self.cluster, self.spec, &entry.owner);
+            let can_stop = loss == Loss::No && entry.claim.state != ClaimState::Stopping;
+
+            // The claim is on another machine with the same name, which has its own slot.
+            if self.machine.is_some_and(|machine| machine != entry.owner) {
+                if can_stop {
+                    plan.stop.push((entry.owner, entry.claim.id, StopReason::Unwanted));
+                }
+                continue;
+            }
+
+            // A fenced task cannot write, so it counts as lost at once. But a batch task or one with limited retries
+            // may have finished just before, so on a live machine its end is awaited.
+            let awaits_end = loss == Loss::No && (self.spec.is_batch() || self.has_retry_limit());
+            if !awaits_end && self.is_fenced(entry) {
+                if can_stop {
+                    plan.stop.push((entry.owner, entry.claim.id, StopReason::Astray));
+                }
+                lost.push(entry);
+                continue;
+            }
+
+            match loss {
+                Loss::No => present.push(entry),
+                Loss::Waits { until_ms } => {
+                    plan.look(until_ms);
+                    plan.waits.insert(slot.into(), Wait::Lost { machine: entry.owner, until_ms });
+                    has_absent = true;
+                }
+                Loss::Held { until_ms } => {
+                    if let Some(until_ms) = until_ms {
+                        plan.look(until_ms);
+                    }
+                    plan.waits.insert(slot.into(), Wait::Held { machine: entry.owner, until_ms });
+                    has_absent = true;
+                }
+                Loss::Lost => lost.push(entry),
+            }
+        }
+
+        // A task that is on a different machine than its volumes cannot keep the slot.
+        let (astray, live): (Vec<_>, Vec<_>) =
+            present.into_iter().partition(|entry| self.cluster.astray(&entry.owner, &entry.claim));
+        for entry in astray.iter().filter(|entry| entry.claim.state != ClaimState::Stopping) {
+            plan.stop.push((entry.owner, entry.claim.id, StopReason::Astray));
+        }
+
+        OpenClaims { live, lost, delays_replacement: has_absent || !astray.is_empty() }
+    }
+
+    /// The outcome of a slot whose task was lost more often than `on_lost` allows.
+    fn lost_for_good(&self, slot: &str, lost: &[&ClaimEntry]) -> Option<Outcome> {
+        let OnLost::Retry(retries) = self.spec.on_lost else { return None };
+        let last = lost.last()?;
+
+        let losses = lost.iter().filter(|entry| self.is_current(entry)).count() as u32;
+        if losses <= retries {
+            return None;
+        }
+
+        let is_lost = true;
+        Some(outcome(slot, last, self.revision, is_lost))
+    }
+
+    /// The outcome of a slot whose last task failed and is not restarted. `ended` has the latest attempt first.
+    fn failed_for_good(&self, slot: &str, ended: &[&ClaimEntry]) -> Option<Outcome> {
+        let spec = self.spec;
+        let last = ended.first()?;
+        let restarts = spec.restart != Restart::No || spec.batch.retries.is_some();
+        if restarts || !self.was_interrupted(&last.claim) {
+            return None;
+        }
+
+        // Either the task never ran, which is final, or its machine went down during the run and has returned. That is
+        // a loss, so `on_lost` decides.
+        let is_lost = last.claim.started_at.is_some();
+        let is_evicted = |claim: &Claim| claim.state >= ClaimState::Stopped && claim.need.is_spare();
+        let runs = ended.iter().filter(|entry| entry.claim.started_at.is_some() && !is_evicted(&entry.claim)).count();
+        let may_retry = match spec.on_lost {
+            OnLost::Replace => true,
+            OnLost::Retry(retries) => runs as u32 <= retries,
+        };
+        if is_lost && may_retry {
+            return None;
+        }
+
+        Some(outcome(slot, last, self.revision, is_lost))
     }
 
     /// Whether a task failed or went down with its machine. A graceful shutdown also counts as an attempt if retries
@@ -202,14 +265,14 @@ impl<S: ClusterState> SlotContext<'_, S> {
         match claim.state {
             ClaimState::Failed => true,
             ClaimState::Stopped => {
-                self.is_counted() && is_drained && claim.started_at.is_some() && !claim.need.is_spare()
+                self.has_retry_limit() && is_drained && claim.started_at.is_some() && !claim.need.is_spare()
             }
             _ => false,
         }
     }
 
     /// Whether the number of retries after a loss is limited.
-    fn is_counted(&self) -> bool {
+    fn has_retry_limit(&self) -> bool {
         matches!(self.spec.on_lost, OnLost::Retry(_))
     }
 
@@ -218,56 +281,40 @@ impl<S: ClusterState> SlotContext<'_, S> {
     /// The choice uses the acceptance time and then the owner, which never change. The other claims are stopped once
     /// the winner is ready.
     fn keep_one(&self, slot: Slot, mut live: Vec<&ClaimEntry>, not_before_ms: u64, plan: &mut Plan) -> SlotStatus {
-        let is_old = |entry: &ClaimEntry| !self.is_current(entry);
-        let leaves = |entry: &ClaimEntry| self.cluster.draining(&entry.owner);
-        let age = |accepted_at: u64| match self.spec.on_heal {
-            OnHeal::KeepOriginal => accepted_at,
-            OnHeal::KeepReplacement => u64::MAX - accepted_at,
+        self.rank(&mut live);
+
+        // Rivals are the copies that neither their revision nor a drain sets apart from the first.
+        let first = live[0];
+        let is_rival = |entry: &ClaimEntry| {
+            self.is_current(entry) == self.is_current(first) && self.is_leaving(entry) == self.is_leaving(first)
         };
-        live.order_by_key(|entry| {
-            let claim = &entry.claim;
-            // Only the holder of the latest lease may run.
-            let fence = Reverse(claim.fence);
-            let gives_way = self.cluster.gives_way(claim);
-            (is_old(entry), leaves(entry), gives_way, fence, age(claim.accepted_at), entry.owner, claim.id)
-        });
-        let is_rival = |entry: &&&ClaimEntry| is_old(entry) == is_old(live[0]) && leaves(entry) == leaves(live[0]);
-        let rivals = live.iter().take_while(is_rival).count();
+        let rivals = live.iter().take_while(|entry| is_rival(entry)).count();
         let survivor = self.survivor(&live[..rivals]);
-        live[..=survivor.unwrap_or(0)].rotate_right(1);
-        let winner = live[0];
-        let is_followed = |entry: &ClaimEntry| !is_old(winner) && is_old(entry) || !leaves(winner) && leaves(entry);
-        plan.follows |= rivals > 1 && survivor.is_none();
-        plan.follows |= live.iter().any(|entry| leaves(entry) && entry.claim.state != ClaimState::Stopping);
-        // A claim that runs until its replacement is ready is not a duplicate.
-        plan.overlaps += live[1..].iter().filter(|entry| !is_followed(entry)).count() as u32;
-        for loser in live[1..].iter().filter(|entry| entry.claim.state != ClaimState::Stopping) {
-            let (over, why) = match is_followed(loser) {
-                // A machine drains even if the replacement never becomes ready.
-                true if leaves(loser) => (serves(winner) || !serves(loser) || self.overdue, StopReason::Draining),
-                true => (serves(winner) || !serves(loser), StopReason::Outdated),
-                false => (survivor.is_some(), StopReason::Duplicate),
-            };
-            // Strict singletons never overlap, so there is no handover.
-            if over || self.spec.guard() == Some(Guard::Lease) {
-                plan.stop.push((loser.owner, loser.claim.id, why));
-            }
+        if let Some(index) = survivor {
+            // Move it to the front, and keep the order of the others.
+            live[..=index].rotate_right(1);
         }
+        let winner = live[0];
+        let is_decided = survivor.is_some();
+
+        // An undecided choice and a drain both wait for a replacement, and that wait has a deadline.
+        plan.follows |= rivals > 1 && !is_decided;
+        plan.follows |= live.iter().any(|entry| self.is_leaving(entry) && entry.claim.state != ClaimState::Stopping);
+
+        self.stop_losers(winner, &live[1..], is_decided, plan);
+
         let some_serves = live.iter().any(|entry| serves(entry));
-        // A task leaves a draining machine regardless of any rollout. A task with limited retries runs to completion
-        // there.
-        let why = if leaves(winner) && !self.is_counted() && !self.cluster.lets_finish(&winner.owner, self.spec) {
-            Some(StopReason::Draining)
-        } else if is_old(winner) {
-            Some(StopReason::Outdated)
-        } else {
-            None
-        };
-        match (winner.claim.state, why) {
+        match (winner.claim.state, self.reason_to_replace(winner)) {
             (ClaimState::Stopping, _) => SlotStatus::Waits { serves: false },
             (_, Some(why)) => {
-                let (owner, claim, serves) = (winner.owner, winner.claim.id, serves(winner));
-                let outdated = Outdated { owner, claim, why, slot, serves, not_before_ms };
+                let outdated = Outdated {
+                    owner: winner.owner,
+                    claim: winner.claim.id,
+                    why,
+                    slot,
+                    serves: serves(winner),
+                    not_before_ms,
+                };
                 SlotStatus::Runs { serves: some_serves, outdated: Some(outdated) }
             }
             // The replacement is running next to the old task and is not ready yet.
@@ -279,15 +326,78 @@ impl<S: ClusterState> SlotContext<'_, S> {
         }
     }
 
+    /// Sorts a task's live claims, with the one that has the best right to the slot first.
+    fn rank(&self, live: &mut [&ClaimEntry]) {
+        live.order_by_key(|entry| {
+            let claim = &entry.claim;
+            let is_old = !self.is_current(entry);
+            let gives_way = self.cluster.gives_way(claim);
+            // Only the holder of the latest lease may run.
+            let fence = Reverse(claim.fence);
+            let age = match self.spec.on_heal {
+                OnHeal::KeepOriginal => claim.accepted_at,
+                OnHeal::KeepReplacement => u64::MAX - claim.accepted_at,
+            };
+
+            (is_old, self.is_leaving(entry), gives_way, fence, age, entry.owner, claim.id)
+        });
+    }
+
+    /// Stops the claims that the slot no longer needs. `is_decided` is false while a rival may still win.
+    fn stop_losers(&self, winner: &ClaimEntry, losers: &[&ClaimEntry], is_decided: bool, plan: &mut Plan) {
+        for loser in losers {
+            // A claim that runs until its replacement is ready is not a duplicate.
+            let hands_over = (self.is_current(winner) && !self.is_current(loser))
+                || (!self.is_leaving(winner) && self.is_leaving(loser));
+            if !hands_over {
+                plan.overlaps += 1;
+            }
+            if loser.claim.state == ClaimState::Stopping {
+                continue;
+            }
+
+            let is_dispensable = serves(winner) || !serves(loser);
+            let (may_stop, why) = if !hands_over {
+                (is_decided, StopReason::Duplicate)
+            } else if self.is_leaving(loser) {
+                // A machine drains even if the replacement never becomes ready.
+                (is_dispensable || self.overdue, StopReason::Draining)
+            } else {
+                (is_dispensable, StopReason::Outdated)
+            };
+
+            // Strict singletons never overlap, so there is no handover.
+            if may_stop || self.spec.guard() == Some(Guard::Lease) {
+                plan.stop.push((loser.owner, loser.claim.id, why));
+            }
+        }
+    }
+
+    /// Why the claim that has the slot must be replaced, if it must.
+    fn reason_to_replace(&self, entry: &ClaimEntry) -> Option<StopReason> {
+        // A task leaves a draining machine regardless of any rollout. A task with limited retries runs to completion
+        // there.
+        if self.is_leaving(entry) && !self.has_retry_limit() && !self.cluster.lets_finish(&entry.owner, self.spec) {
+            Some(StopReason::Draining)
+        } else if !self.is_current(entry) {
+            Some(StopReason::Outdated)
+        } else {
+            None
+        }
+    }
+
     /// The index of the copy to keep, once that is certain.
     ///
     /// It is the first ready copy, provided that all before it are unfit or overdue. If no copy is or can become ready,
     /// it is the first.
     fn survivor(&self, copies: &[&ClaimEntry]) -> Option<usize> {
         let goes_on = |entry: &ClaimEntry| entry.claim.state < ClaimState::Stopping;
-        let may_come = |entry: &ClaimEntry| goes_on(entry) && entry.claim.health != Health::Unhealthy && !self.overdue;
-        match copies.iter().position(|entry| serves(entry) || may_come(entry)) {
-            Some(at) => serves(copies[at]).then_some(at),
+        let may_become_ready =
+            |entry: &ClaimEntry| goes_on(entry) && entry.claim.health != Health::Unhealthy && !self.overdue;
+
+        match copies.iter().position(|entry| serves(entry) || may_become_ready(entry)) {
+            Some(index) if serves(copies[index]) => Some(index),
+            Some(_) => None,
             None => copies.iter().position(|entry| goes_on(entry)),
         }
     }
@@ -296,17 +406,21 @@ impl<S: ClusterState> SlotContext<'_, S> {
 /// The machine that last had the task, unless the task ended there for a reason other than a drain.
 pub fn last_machine(entries: &[ClaimEntry]) -> Option<PeerId> {
     let last = entries.iter().max_by_key(|entry| (entry.claim.attempt, entry.owner))?;
-    let went_with_it = StopReason::of_claim(&last.claim) == Some(StopReason::Draining);
-    (went_with_it || !last.claim.state.has_ended()).then_some(last.owner)
+    let was_drained = StopReason::of_claim(&last.claim) == Some(StopReason::Draining);
+    if was_drained || !last.claim.state.has_ended() { Some(last.owner) } else { None }
 }
 
 /// The number of consecutive quick exits, and the earliest restart time in monotonic ms. `ended` lists the ended
 /// claims, latest attempt first.
 pub(super) fn back_off(ended: &[&ClaimEntry]) -> (u32, u64) {
-    let quick = ended.iter().take_while(|entry| ended_soon(entry)).count() as u32;
-    let wait_ms = BACKOFF.delay_ms(quick.saturating_sub(1));
+    let quick_exits = ended.iter().take_while(|entry| ended_soon(entry)).count() as u32;
+    if quick_exits == 0 {
+        return (0, 0);
+    }
+
     // Use this peer's clock, because the machine's may be wrong.
-    (quick, if quick > 0 { ended[0].ended_ms.saturating_add(wait_ms) } else { 0 })
+    let wait_ms = BACKOFF.delay_ms(quick_exits - 1);
+    (quick_exits, ended[0].ended_ms.saturating_add(wait_ms))
 }
 
 /// Sorts ended claims with the latest attempt first. End times break ties, because a faulty member may have exhausted
@@ -323,6 +437,7 @@ pub fn restore(now: Now, revision: u64, slots: Vec<Slot>, claims: &Slots, plan: 
         let mut ended: Vec<&ClaimEntry> =
             entries.filter(|entry| entry.claim.revision == revision && entry.claim.state.has_ended()).collect();
         ended.order_by_key(last_first);
+
         let (times, until_ms) = back_off(&ended);
         if now.ms < until_ms {
             plan.look(until_ms);
@@ -341,18 +456,20 @@ pub fn was_up_as(spec: &ServiceSpec, entries: &[ClaimEntry], is_lost: impl Fn(&C
     // A lost machine's claim stays `running` forever. A later attempt that outlived the start deadline has taken over
     // from it.
     let took_over = |entry: &&ClaimEntry| ran_ms(&entry.claim) > spec.start_deadline_ms();
-    let survivor = entries.iter().filter(took_over).map(|entry| entry.claim.attempt).max();
-    let until = |entry: &&ClaimEntry| {
+    let successor = entries.iter().filter(took_over).map(|entry| entry.claim.attempt).max();
+    let lasted_until = |entry: &ClaimEntry| {
         let claim = &entry.claim;
-        let ended_at = match claim.state.has_ended() {
-            true => claim.ended_at.unwrap_or(0),
-            false if Some(claim.attempt) < survivor && is_lost(entry) => 0,
-            false => u64::MAX,
-        };
-        (ended_at, claim.attempt)
+        if claim.state.has_ended() {
+            claim.ended_at.unwrap_or(0)
+        } else if Some(claim.attempt) < successor && is_lost(entry) {
+            0
+        } else {
+            u64::MAX
+        }
     };
-    let last = &entries.iter().max_by_key(until)?.claim;
-    (StopReason::of_claim(last) != Some(StopReason::Unwanted)).then_some(last.revision)
+
+    let last = &entries.iter().max_by_key(|entry| (lasted_until(entry), entry.claim.attempt))?.claim;
+    if StopReason::of_claim(last) == Some(StopReason::Unwanted) { None } else { Some(last.revision) }
 }
 
 /// Whether a task appears to have worked: it did not exit quickly or fail before starting. A task that went down with
@@ -365,7 +482,7 @@ pub fn has_worked(entry: &ClaimEntry) -> bool {
 
 /// Whether a task is serving, or ran for longer than its start deadline.
 pub fn did_well(spec: &ServiceSpec, entry: &ClaimEntry) -> bool {
-    serves(entry) || entry.claim.exit_code.is_some() && ran_ms(&entry.claim) > spec.start_deadline_ms()
+    serves(entry) || (entry.claim.exit_code.is_some() && ran_ms(&entry.claim) > spec.start_deadline_ms())
 }
 
 /// Whether a task is running and fit to receive traffic.
