@@ -10,7 +10,7 @@ use crate::base::ids::PeerId;
 use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::model::limits::REPLICAS_MAX;
-use crate::model::schedule::slot_of;
+use crate::model::schedule::{ParsedSchedule, slot_of};
 use crate::model::{CatchUp, Overlap, Schedule, ServiceSpec};
 
 use super::array;
@@ -114,72 +114,125 @@ pub(crate) fn due_beside(
     let wall = now.wall;
     let mut due = Due::default();
     let Some(instants) = schedule.instants() else { return due };
+
+    // A cursor in the future was written while clocks were ahead, so it says nothing about the times since.
     let soon = wall.saturating_add(LATE_MS);
     let cursor = cursor.max(schedule.since);
-    // The cursor was written while clocks were ahead, so it says nothing about the times since.
     let is_ahead = cursor > soon;
     let cursor = if is_ahead { wall.saturating_sub(LATE_MS) } else { cursor };
+
     // Runs from before a schedule change, or from when clocks were ahead, may still be active. They count for the
     // overlap policy.
-    let is_earlier = |(instant, run): &(u64, Run)| *instant > soon || *instant <= cursor && (!is_ahead || run.settled);
+    let is_earlier =
+        |(instant, run): &(u64, Run)| *instant > soon || (*instant <= cursor && (!is_ahead || run.settled));
     let (earlier, begun): (BTreeMap<_, _>, BTreeMap<_, _>) =
         begun(now, spec, claims, is_lost).into_iter().partition(is_earlier);
     due.sizes = begun.iter().chain(&earlier).map(|(instant, run)| (*instant, run.size)).collect();
+
+    let backlog = Backlog { wall, cursor, schedule, instants, begun: &begun };
     if spec.replicas == 0 {
-        // The schedule is suspended: active runs finish, and no new run starts.
-        let open = begun.iter().filter(|(_, run)| !run.settled).map(|(instant, _)| *instant);
-        let is_replaced = |instant: &u64| schedule.overlap == Overlap::Replace && Some(*instant) < requested.latest();
-        due.run = open.filter(|instant| !is_replaced(instant)).collect();
-        let live = begun.iter().filter(|(_, run)| run.live).map(|(instant, _)| *instant);
-        due.replaced = live.filter(is_replaced).collect();
-        due.settled = due.replaced.first().or(due.run.first()).map_or(wall, |first| first - 1).max(cursor);
-        // Advance the cursor, so that the suspended period is not caught up later.
-        let any = instants.after(cursor).is_some_and(|first| first <= due.settled);
-        due.write = any && due.settled > cursor + SETTLED_MS;
+        backlog.suspend(requested, &mut due);
         return due;
     }
-    let late = wall.saturating_sub(LATE_MS);
-    let mut fresh: BTreeSet<u64> = BTreeSet::new();
-    let mut from = match schedule.catch_up {
-        CatchUp::All => cursor,
-        CatchUp::Last | CatchUp::Skip => cursor.max(late),
-    };
-    if schedule.catch_up == CatchUp::Last {
-        fresh.extend(instants.through(late).filter(|last| *last > cursor && !begun.contains_key(last)));
-    }
-    // Report the latest missed time, so that no run is skipped silently.
-    let skipped = schedule.catch_up != CatchUp::All && instants.after(cursor).is_some_and(|first| first <= late);
-    if skipped && let Some(last) = instants.through(late) {
-        let ran = begun.contains_key(&last) || fresh.contains(&last);
-        let before = if ran { instants.through(last - 1) } else { Some(last) };
-        let missed = before.filter(|missed| *missed > cursor && !begun.contains_key(missed));
-        due.passed.extend(missed.map(|missed| (missed, "no steward could start it in time")));
-    }
-    while fresh.len() < DUE_MAX
-        && let Some(next) = instants.after(from)
-    {
-        if next > wall {
-            due.next = Some(next);
-            break;
-        }
-        if !begun.contains_key(&next) {
-            fresh.insert(next);
-        }
-        from = next;
-    }
-    due.next = due.next.or_else(|| instants.after(wall));
-    let through = if fresh.len() < DUE_MAX { wall } else { from };
+
+    let (fresh, examined_through) = backlog.unstarted(&mut due);
     // The open runs together stay within the limit on the tasks of an app.
     let runs_max = RUNS_MAX.min((REPLICAS_MAX / spec.run_size()).max(1) as usize);
     apply_policies(wall, runs_max, schedule, (&earlier, requested), &begun, fresh, &mut due);
-    let first_open = due.run.iter().chain(&due.replaced).chain(&due.waits).min().map(|first| first - 1);
-    due.settled = first_open.unwrap_or(through).min(through).max(cursor);
-    // Write the cursor only if it passes a scheduled time.
-    let passed = due.passed.iter().map(|(instant, _)| *instant);
-    let behind: BTreeSet<u64> = begun.keys().copied().chain(passed).filter(|one| *one <= due.settled).collect();
-    let is_old = behind.first().is_some_and(|oldest| due.settled.saturating_sub(*oldest) >= SETTLED_MS);
-    due.write = due.settled > cursor && (behind.len() >= SETTLED_MAX || is_old);
+
+    backlog.settle(examined_through, &mut due);
     due
+}
+
+/// The part of a schedule between its cursor and the present. Times are in ms since the Unix epoch.
+struct Backlog<'a> {
+    wall: u64,
+    cursor: u64,
+    schedule: &'a Schedule,
+    instants: &'a ParsedSchedule,
+    /// The runs that have a claim, by their scheduled time.
+    begun: &'a BTreeMap<u64, Run>,
+}
+
+impl Backlog<'_> {
+    /// Evaluates a suspended schedule: active runs finish, and no new run starts.
+    fn suspend(&self, requested: &RequestedRuns<'_>, due: &mut Due) {
+        let Backlog { wall, cursor, schedule, instants, begun } = *self;
+
+        for (&instant, run) in begun {
+            let is_replaced = schedule.overlap == Overlap::Replace && Some(instant) < requested.latest();
+            if is_replaced && run.live {
+                due.replaced.push(instant);
+            } else if !is_replaced && !run.settled {
+                due.run.push(instant);
+            }
+        }
+
+        // Advance the cursor, so that the suspended period is not caught up later.
+        let first_open = due.replaced.first().or(due.run.first());
+        due.settled = first_open.map_or(wall, |first| first - 1).max(cursor);
+        let passes_a_time = instants.after(cursor).is_some_and(|first| first <= due.settled);
+        due.write = passes_a_time && due.settled > cursor + SETTLED_MS;
+    }
+
+    /// The scheduled times that are due and have no run yet, and the time up to which that set is complete. Notes the
+    /// latest missed time and the next scheduled time in `due`.
+    fn unstarted(&self, due: &mut Due) -> (BTreeSet<u64>, u64) {
+        let Backlog { wall, cursor, schedule, instants, begun } = *self;
+        let is_unstarted = |instant: &u64| *instant > cursor && !begun.contains_key(instant);
+
+        // The times up to `late` were missed. The catch-up policy runs all of them, the last one, or none.
+        let late = wall.saturating_sub(LATE_MS);
+        let mut fresh: BTreeSet<u64> = BTreeSet::new();
+        let mut from = match schedule.catch_up {
+            CatchUp::All => cursor,
+            CatchUp::Last | CatchUp::Skip => cursor.max(late),
+        };
+        if schedule.catch_up == CatchUp::Last {
+            fresh.extend(instants.through(late).filter(is_unstarted));
+        }
+
+        // Report the latest missed time, so that no run is skipped silently.
+        let skipped = schedule.catch_up != CatchUp::All && instants.after(cursor).is_some_and(|first| first <= late);
+        if skipped && let Some(last) = instants.through(late) {
+            let last_runs = begun.contains_key(&last) || fresh.contains(&last);
+            let candidate = if last_runs { instants.through(last - 1) } else { Some(last) };
+            if let Some(missed) = candidate.filter(is_unstarted) {
+                due.passed.push((missed, "no steward could start it in time"));
+            }
+        }
+
+        while fresh.len() < DUE_MAX
+            && let Some(next) = instants.after(from)
+        {
+            if next > wall {
+                due.next = Some(next);
+                break;
+            }
+            if !begun.contains_key(&next) {
+                fresh.insert(next);
+            }
+            from = next;
+        }
+        due.next = due.next.or_else(|| instants.after(wall));
+
+        let examined_through = if fresh.len() < DUE_MAX { wall } else { from };
+        (fresh, examined_through)
+    }
+
+    /// Finds the time up to which everything is settled, and decides whether to write it as the new cursor.
+    fn settle(&self, examined_through: u64, due: &mut Due) {
+        let first_open = due.run.iter().chain(&due.replaced).chain(&due.waits).min();
+        let before_open = first_open.map_or(examined_through, |first| first - 1);
+        due.settled = before_open.min(examined_through).max(self.cursor);
+
+        // Write the cursor only if it passes many scheduled times, or an old one.
+        let skipped = due.passed.iter().map(|(instant, _)| *instant);
+        let decided = self.begun.keys().copied().chain(skipped);
+        let behind: BTreeSet<u64> = decided.filter(|instant| *instant <= due.settled).collect();
+        let is_old = behind.first().is_some_and(|oldest| due.settled.saturating_sub(*oldest) >= SETTLED_MS);
+        due.write = due.settled > self.cursor && (behind.len() >= SETTLED_MAX || is_old);
+    }
 }
 
 /// Applies the overlap and deadline policies, oldest scheduled time first.
@@ -308,7 +361,6 @@ mod tests {
 
     use super::*;
     use crate::base::ids::{AppId, ClaimId, TaskId};
-    use crate::model::schedule::ParsedSchedule;
     use crate::model::{Claim, ClaimState, Restart};
 
     const DAY_MS: u64 = 86_400_000;
