@@ -119,7 +119,7 @@ impl LeaseRenewer {
         let mut acts = Vec::new();
         let Some((ask, sent_ms)) = self.in_flight.take() else { return acts };
         match answer {
-            Ok(answer) => self.take(now_ms, sent_ms, &ask, answer, &mut acts),
+            Ok(answer) => self.handle_response(now_ms, sent_ms, &ask, answer, &mut acts),
             Err(why) => {
                 self.again_ms = now_ms + RETRY_MS;
                 self.waits(why, &mut acts);
@@ -129,7 +129,8 @@ impl LeaseRenewer {
         acts
     }
 
-    fn take(
+    /// Acts on the response to `ask`, which was sent at `sent_ms`.
+    fn handle_response(
         &mut self,
         now_ms: u64,
         sent_ms: u64,
@@ -142,17 +143,13 @@ impl LeaseRenewer {
             (
                 LockRequest::Grant { .. } | LockRequest::Renew { .. } | LockRequest::RenewHeld { .. },
                 LockResponse::Lives,
-            ) => {
-                self.earlier_lease = None;
-                (self.until_ms, self.renew_ms) = (until(sent_ms), sent_ms + RENEW_MS);
-                match self.phase {
-                    Phase::Fresh => self.phase = Phase::Leased,
-                    Phase::Held => acts.push(LeaseAction::Until(self.until_ms)),
-                    _ => {}
-                }
+            ) => self.extend_lease(sent_ms, acts),
+            // An earlier request succeeded, but its response was lost. The lease's remaining time is unknown.
+            (LockRequest::Grant { .. }, LockResponse::Exists) => {
+                self.phase = Phase::Leased;
+                self.renew_ms = 0;
             }
-            // An earlier request succeeded, but its response was lost.
-            (LockRequest::Grant { .. }, LockResponse::Exists) => (self.phase, self.renew_ms) = (Phase::Leased, 0),
+
             (LockRequest::RenewHeld { .. }, LockResponse::Gone) => {
                 self.lose(now_ms, "it expired or was revoked, or its key was deleted", acts)
             }
@@ -169,30 +166,13 @@ impl LeaseRenewer {
                 Phase::Held | Phase::Adopted => self.lose(now_ms, "it expired or was revoked", acts),
                 _ => self.phase = Phase::Fresh,
             },
-            (LockRequest::Enqueue { .. }, LockResponse::Placed { token }) => {
-                self.token = token;
-                match (self.phase, self.need.fence) {
-                    (Phase::Adopted, Some(fence)) if fence == token as u64 => {
-                        self.phase = Phase::Held;
-                        acts.push(LeaseAction::Until(self.until_ms));
-                    }
-                    (Phase::Adopted, _) => {
-                        self.lose(now_ms, "it had expired, and another task may have held the lock since", acts)
-                    }
-                    _ => self.phase = Phase::Queued,
-                }
-            }
-            (LockRequest::Await { .. }, LockResponse::First) if self.until_ms < now_ms + START_MS_MIN => {
-                self.renew_ms = 0
-            }
-            (LockRequest::Await { .. }, LockResponse::First) => {
-                self.phase = Phase::Held;
-                acts.push(LeaseAction::Until(self.until_ms));
-                acts.push(LeaseAction::Say(LeaseReport::Granted { token: self.token as u64 }));
-            }
+
+            (LockRequest::Enqueue { .. }, LockResponse::Placed { token }) => self.enter_queue(now_ms, token, acts),
+            (LockRequest::Await { .. }, LockResponse::First) => self.acquire_lock(now_ms, acts),
             (LockRequest::Await { .. }, LockResponse::Behind { holder }) => {
                 self.waits(format!("it is held by {holder}"), acts)
             }
+
             (LockRequest::Claim { .. }, LockResponse::Mine { token }) => {
                 self.phase = Phase::Over;
                 acts.push(LeaseAction::Say(LeaseReport::Granted { token: token as u64 }));
@@ -201,11 +181,54 @@ impl LeaseRenewer {
                 self.phase = Phase::Over;
                 acts.push(LeaseAction::Say(LeaseReport::Spent(by)));
             }
+
             (..) => {
                 self.again_ms = now_ms + RETRY_MS;
                 self.waits("the lock group sent an unexpected response".into(), acts);
             }
         }
+    }
+
+    /// Records that the lease was granted or renewed by a request that was sent at `sent_ms`.
+    fn extend_lease(&mut self, sent_ms: u64, acts: &mut Vec<LeaseAction>) {
+        self.earlier_lease = None;
+        self.until_ms = until(sent_ms);
+        self.renew_ms = sent_ms + RENEW_MS;
+
+        match self.phase {
+            Phase::Fresh => self.phase = Phase::Leased,
+            Phase::Held => acts.push(LeaseAction::Until(self.until_ms)),
+            _ => {}
+        }
+    }
+
+    /// Records the lease's place in the lock's queue.
+    fn enter_queue(&mut self, now_ms: u64, token: i64, acts: &mut Vec<LeaseAction>) {
+        self.token = token;
+        if self.phase != Phase::Adopted {
+            self.phase = Phase::Queued;
+            return;
+        }
+
+        // A task that is already running may continue only with the token under which it started.
+        if self.need.fence == Some(token as u64) {
+            self.phase = Phase::Held;
+            acts.push(LeaseAction::Until(self.until_ms));
+        } else {
+            self.lose(now_ms, "it had expired, and another task may have held the lock since", acts);
+        }
+    }
+
+    /// Lets the task start, because its lease is first in the queue. A lease that ends soon is renewed first.
+    fn acquire_lock(&mut self, now_ms: u64, acts: &mut Vec<LeaseAction>) {
+        if self.until_ms < now_ms + START_MS_MIN {
+            self.renew_ms = 0;
+            return;
+        }
+
+        self.phase = Phase::Held;
+        acts.push(LeaseAction::Until(self.until_ms));
+        acts.push(LeaseAction::Say(LeaseReport::Granted { token: self.token as u64 }));
     }
 
     fn advance(&mut self, now_ms: u64, acts: &mut Vec<LeaseAction>) {
