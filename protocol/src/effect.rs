@@ -1,4 +1,6 @@
-//! Effects: the outputs of a brain. The driver must perform them in order.
+//! The replies and notes of a brain, and the released forms of its outputs.
+//!
+//! [`Effect`] and [`Output`] are the two released generations of [`Action`](crate::Action). `released` converts them.
 
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use crate::permits::PermitRequest;
 use crate::rights::RightsRequest;
 use crate::wire::{Message, PeerMessage};
 
-/// One output of [`crate::Brain::step`]. [`Effect`] is closed, so a new output is a variant here.
+/// One output of [`crate::Brain::step`]. A new output is a variant of [`crate::Action`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Output {
@@ -37,47 +39,11 @@ pub enum Output {
     Prove { id: u64, peer: PeerId, address: std::net::SocketAddr, is_older: bool },
 }
 
-/// The result of any successful request. [`Reply`] is closed, so a new reply is a variant here.
+/// The result of any successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ClientReply {
     Reply(Reply),
-}
-
-impl Output {
-    /// The equivalent effect.
-    ///
-    /// # Errors
-    ///
-    /// Returns the output itself if it is newer than [`Effect`].
-    #[inline]
-    pub fn into_effect(self) -> Result<Effect, Box<Output>> {
-        match self {
-            Output::Effect(effect) => Ok(effect),
-            Output::Peer { to, message: PeerMessage::Message(message) } => Ok(Effect::Send { to, message }),
-            Output::Reply { request, reply: Ok(ClientReply::Reply(reply)) } => {
-                Ok(Effect::Reply { request, reply: Ok(reply) })
-            }
-            Output::Reply { request, reply: Err(error) } => Ok(Effect::Reply { request, reply: Err(error) }),
-            other => Err(Box::new(other)),
-        }
-    }
-
-    /// Converts outputs to effects, and drops those that are newer than [`Effect`].
-    pub(crate) fn effects(outputs: Vec<Output>) -> Vec<Effect> {
-        outputs.into_iter().filter_map(|output| output.into_effect().ok()).collect()
-    }
-}
-
-impl From<Effect> for Output {
-    #[inline]
-    fn from(effect: Effect) -> Self {
-        match effect {
-            Effect::Send { to, message } => Output::Peer { to, message: message.into() },
-            Effect::Reply { request, reply } => Output::Reply { request, reply: reply.map(ClientReply::Reply) },
-            other => Output::Effect(other),
-        }
-    }
 }
 
 /// One action for the driver to perform.

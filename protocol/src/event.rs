@@ -1,4 +1,6 @@
-//! Events: the inputs of a brain.
+//! The requests to a brain, and the released forms of its inputs.
+//!
+//! [`Event`] and [`Input`] are the two released generations of [`Trigger`](crate::Trigger). `released` converts them.
 
 use crate::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, MoveId, PeerId, TokenId, VolumeId};
 use crate::base::injected_bug::{CopyBug, GangBug, SleepBug};
@@ -25,7 +27,7 @@ use crate::permits::Permits;
 use crate::rights::RightsResponse;
 use crate::wire::{Message, PeerMessage};
 
-/// One input to [`crate::Brain::step`]. [`Event`] is closed, so a new input is a variant here.
+/// One input to [`crate::Brain::step`]. A new input is a variant of [`crate::Trigger`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Input {
@@ -201,12 +203,6 @@ pub enum ServiceAction {
     Start { service: Option<String> },
     /// Sets the named services to their specifications in `spec`.
     Deploy { spec: AppSpec, services: Vec<String> },
-}
-
-impl From<Event> for Input {
-    fn from(event: Event) -> Self {
-        Input::Event(event)
-    }
 }
 
 impl From<Request> for ClientRequest {

@@ -10,17 +10,20 @@
 //! # Main types
 //!
 //! A [`Brain`] holds the state and the logic of one peer. It performs no I/O, reads no clock, and takes all randomness
-//! from the seed in its [`Config`]. A *driver* passes each [`Input`] to [`Brain::step`] and performs the returned
-//! [`Output`]s in order. Most inputs wrap an [`Event`], and most outputs wrap an [`Effect`]:
+//! from the seed in its [`Config`]. A *driver* passes each [`Trigger`] to [`Brain::react`] and performs the returned
+//! [`Action`]s in order:
 //!
 //! ```text
-//! messages, timers, requests,                    messages, disk writes, replies,
-//! disk and container results  -> Brain::step ->  container starts and stops
-//!         (Input)                                         (Output)
+//! messages, timers, requests,                     messages, disk writes, replies,
+//! disk and container results  -> Brain::react ->  container starts and stops
+//!         (Trigger)                                        (Action)
 //! ```
 //!
-//! The daemon and the simulator are both drivers, so the simulator tests the code that ships. The same events always
-//! produce the same effects; `clippy.toml` bans the standard library APIs that would break this. [`Brain::view`] gives
+//! [`Event`] and [`Input`] are the released forms of a trigger, and [`Effect`] and [`Output`] those of an action.
+//! [`Brain::handle`] and [`Brain::step`] convert them.
+//!
+//! The daemon and the simulator are both drivers, so the simulator tests the code that ships. The same triggers always
+//! produce the same actions; `clippy.toml` bans the standard library APIs that would break this. [`Brain::view`] gives
 //! read-only access for the API and DNS.
 //!
 //! # Layers
@@ -36,16 +39,19 @@
 //! | [`rights`] | Rights under hard limits |
 //! | [`permits`] | Permits under disruption budgets |
 //! | [`lease`] | Leases for tasks that must not run twice |
-//! | [`event`], [`effect`] | The inputs and outputs of a brain |
+//! | [`event`], [`effect`] | Requests and replies, and the released forms of inputs and outputs |
+//! | [`trigger`], [`action`] | The inputs and outputs of a brain |
 //! | [`api`] | The types of the HTTP API, from [`rialto_data`] |
 //! | [`brain`] | The state machine that connects all of the above |
 //! | [`view`] | Read-only queries on a brain |
 //! | [`backup`] | Cluster backups, and the first ledger of a restored cluster |
 //! | [`compose`] | The parser for Compose app files, from [`rialto_compose`] |
+//! | `released` | The conversions that keep the released inputs, outputs and methods of a brain working |
 
 #[macro_use(build)]
 extern crate rialto_data;
 
+pub mod action;
 pub mod backup;
 pub mod brain;
 pub mod compose;
@@ -55,15 +61,19 @@ pub mod lease;
 pub mod market;
 pub mod membership;
 pub mod permits;
+mod released;
 pub mod rights;
 pub mod steward;
+pub mod trigger;
 pub mod view;
 
+pub use action::Action;
 pub use base::time::Now;
 pub use brain::{Brain, Config, FORGET_AFTER_MS, Restored};
 pub use effect::{Effect, Output};
 pub use event::{Event, Input};
 pub use rialto_data::{api, base, framework, ledger, model, placement, wire};
+pub use trigger::Trigger;
 
 // Names of release 0a461c7.
 #[doc(hidden)]

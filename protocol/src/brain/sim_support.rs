@@ -1,34 +1,28 @@
 //! Simulator support: many brains in one process that share memory, and injected bugs.
 
+use crate::action::Action;
 use crate::base::injected_bug::InjectedBug;
 use crate::base::time::Now;
 use crate::brain::{Brain, Config};
-use crate::effect::{Effect, Output};
 use crate::membership::Membership;
-use crate::wire::PROTOCOL_SAFETY;
 
 impl Brain {
     /// Creates the brain of another peer whose disk holds the same ledger as this one.
     ///
     /// The two share memory until either changes it, which lets a thousand peers run in one process. `local` holds that
     /// disk's unreplicated values. The new brain advertises the same protocol version as this one.
-    pub fn open_beside(&self, config: Config, local: Vec<(String, Vec<u8>)>, now: Now) -> (Self, Vec<Output>) {
+    pub fn boot_beside(&self, config: Config, local: Vec<(String, Vec<u8>)>, now: Now) -> (Self, Vec<Action>) {
         self.start_beside(config, self.env.cx.protocol(), local, now)
     }
 
-    /// Like [`Brain::open_beside`], for a driver that calls [`Brain::handle`]. The new brain advertises protocol 3.
-    pub fn beside(&self, config: Config, local: Vec<(String, Vec<u8>)>, now: Now) -> (Self, Vec<Effect>) {
-        let (brain, first) = self.start_beside(config, PROTOCOL_SAFETY, local, now);
-        (brain, Output::effects(first))
-    }
-
-    fn start_beside(
+    /// Like [`Brain::boot_beside`], for a brain that advertises `protocol`.
+    pub(crate) fn start_beside(
         &self,
         config: Config,
         protocol: u32,
         local: Vec<(String, Vec<u8>)>,
         now: Now,
-    ) -> (Self, Vec<Output>) {
+    ) -> (Self, Vec<Action>) {
         let last = self.env.state.ledger().owner(&config.me).map_or(0, crate::ledger::Owner::top);
         let members = |me, tuning, remembered: Option<&[u8]>, now| {
             Membership::beside(self.env.peers.members(), me, tuning, remembered, now)

@@ -1,11 +1,11 @@
-//! Tests a brain through [`Brain::step`] alone, as a driver uses it.
+//! Tests a brain through [`Brain::step`] alone, as a driver uses it. That also tests the released conversions.
 
 mod system_task_tests;
 
 use super::*;
 use crate::base::ids::ChangeId;
-use crate::effect::{BadInput, ClientReply, Reply};
-use crate::event::{Description, Request};
+use crate::effect::{BadInput, ClientReply, Effect, Output, Reply};
+use crate::event::{Description, Event, Input, Request};
 use crate::ledger::record::Signature;
 use crate::model::{AppSpec, Executor, Resources, ServiceOptions, ServiceSpec, TaskOptions, VolumeOptions};
 use crate::wire::Message;

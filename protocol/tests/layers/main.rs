@@ -32,6 +32,8 @@ const LAYERS: &[&str] = &[
     "lease",
     "event",
     "effect",
+    "trigger",
+    "action",
     "api",
     "logs",
     "forwarding",
@@ -39,6 +41,7 @@ const LAYERS: &[&str] = &[
     "view",
     "backup",
     "compose",
+    "released",
 ];
 
 /// Maps each name that `lib.rs` imports or re-exports, such as `Brain`, to the top-level module that it comes from.

@@ -5,9 +5,9 @@
 
 use super::Agent;
 use super::order::may_wait;
+use crate::action::Action;
 use crate::base::ids::ClaimId;
 use crate::brain::env::Env;
-use crate::effect::Output;
 use crate::model::Claim;
 use crate::model::app::OPEN_REQUESTS_MS;
 
@@ -29,7 +29,7 @@ impl Agent {
         }
         self.awaited.insert(claim);
         self.draining.insert(claim, env.cx.now().ms + OPEN_REQUESTS_MS);
-        env.cx.emit(Output::AwaitRequests { claim, ports });
+        env.cx.emit(Action::AwaitRequests { claim, ports });
         true
     }
 

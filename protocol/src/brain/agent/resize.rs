@@ -14,6 +14,7 @@ use std::sync::Arc;
 use super::Agent;
 use super::live_changes::service_run_by;
 use super::tasks::spec_key;
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, ClaimId};
 use crate::base::injected_bug::ResizeBug;
@@ -22,7 +23,6 @@ use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::rules;
 use crate::brain::rules::holds::Holds;
-use crate::effect::Output;
 use crate::ledger::store_op::Local;
 use crate::model::auto_resources::SIZED;
 use crate::model::resources::{CPU_MILLIS, MEMORY_BYTES, RESERVED_MEMORY_BYTES, RESERVED_MEMORY_PERMILLE};
@@ -124,7 +124,7 @@ impl Agent {
             self.bidder.set_spec(&id, Arc::new(spec));
         }
         if is_new || repeats {
-            env.cx.emit(Output::Resize { claim: id, cpu_millis, limits });
+            env.cx.emit(Action::Resize { claim: id, cpu_millis, limits });
         }
         is_done
     }

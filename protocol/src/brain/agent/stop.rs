@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use super::Agent;
 use super::order::{REVIEW_MS, may_wait};
 use super::permits::Disruption;
+use crate::action::Action;
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::Urgency;
@@ -122,7 +123,7 @@ impl Agent {
             match mine.claim.state {
                 ClaimState::Stopping if self.draining.contains_key(&id) => {}
                 ClaimState::Stopping if leaves_no_work(env, mine) => {
-                    let is_its = |effect: &Effect| matches!(effect, Effect::Stop { claim, .. } if *claim == id);
+                    let is_its = |action: &Action| matches!(action, Action::Stop { claim, .. } if *claim == id);
                     env.cx.release_held(is_its);
                 }
                 state if state < ClaimState::Stopping && is_removed => self.stop_claim(env, id, StopReason::Unwanted),

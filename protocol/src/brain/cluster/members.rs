@@ -6,7 +6,7 @@ use crate::base::ids::PeerId;
 use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
 use crate::brain::env::{Env, Signal};
-use crate::effect::{Effect, Output, Reply, RequestError};
+use crate::effect::{Effect, Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::ledger::verdict::VerdictRecord;
@@ -95,7 +95,7 @@ impl Cluster {
         }
         for probe in probes {
             match probe {
-                Probe::Link { peer } => env.cx.emit(Output::ProbeLink { peer }),
+                Probe::Link { peer } => env.cx.emit(crate::action::Action::ProbeLink { peer }),
                 Probe::Report { to, subject, life } => env.cx.send(to, FailoverMessage::Unreachable { subject, life }),
             }
         }

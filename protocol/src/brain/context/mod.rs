@@ -1,9 +1,9 @@
 //! The context that every component works in: identity, time, randomness and output.
 //!
-//! [`Context`] collects the effects of one call to [`Brain::step`](super::Brain::step), and owns the only random
-//! number generator. The order of effects and of random draws is part of the brain's deterministic behaviour.
+//! [`Context`] collects the actions of one call to [`Brain::react`](super::Brain::react), and owns the only random
+//! number generator. The order of actions and of random draws is part of the brain's deterministic behaviour.
 //!
-//! - `writer`: batches this peer's records and holds effects back until those records are durable.
+//! - `writer`: batches this peer's records and holds actions back until those records are durable.
 //! - `write_shares`: divides this peer's write budget among the namespaces.
 
 mod write_shares;
@@ -17,11 +17,12 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 use self::write_shares::WriteShares;
 use self::writer::{Durable, Writer};
+use crate::action::Action;
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::{CopyBug, GangBug, InjectedBug, SleepBug};
 use crate::base::time::Now;
 use crate::brain::{Config, later};
-use crate::effect::{BadInput, Effect, Note, Output, Reply};
+use crate::effect::{BadInput, Note, Reply};
 use crate::ledger::budget::BURST_BYTES;
 use crate::ledger::record::{Kind, RECORD_BYTES, RecordKey, Signature, Stored, VALUE_BYTES_MAX};
 use crate::ledger::store_op::{Local, StoreOp};
@@ -40,8 +41,8 @@ pub(super) struct Context {
     protocol: u32,
     now: Now,
     rng: ChaCha8Rng,
-    /// Outputs of the current call, in order.
-    out: Vec<Output>,
+    /// Actions of the current call, in order.
+    out: Vec<Action>,
     /// Other peers' records to store at the end of this tick.
     store: Vec<StoreOp>,
     writer: Writer,
@@ -156,30 +157,30 @@ impl Context {
         self.rng.next_u64()
     }
 
-    /// Emits an effect without waiting for pending writes.
-    pub(super) fn emit(&mut self, output: impl Into<Output>) {
-        self.out.push(output.into());
+    /// Emits an action without waiting for pending writes. A released `Effect` is converted here.
+    pub(super) fn emit(&mut self, action: impl Into<Action>) {
+        self.out.push(action.into());
     }
 
-    /// Emits several effects without waiting for pending writes.
-    pub(super) fn emit_all(&mut self, effects: impl IntoIterator<Item = Effect>) {
-        self.out.extend(effects.into_iter().map(Output::from));
+    /// Emits several actions without waiting for pending writes.
+    pub(super) fn emit_all(&mut self, actions: impl IntoIterator<Item = impl Into<Action>>) {
+        self.out.extend(actions.into_iter().map(Into::<Action>::into));
     }
 
-    /// Takes the outputs emitted so far.
-    pub(super) fn take_outputs(&mut self) -> Vec<Output> {
+    /// Takes the actions emitted so far.
+    pub(super) fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.out)
     }
 
-    /// Takes the messages that this peer addressed to itself out of the effects.
-    pub(super) fn take_loopback(&mut self) -> Vec<Output> {
+    /// Takes the messages that this peer addressed to itself out of the actions.
+    pub(super) fn take_loopback(&mut self) -> Vec<Action> {
         let me = self.me();
-        self.out.extract_if(.., |output| matches!(output, Output::Peer { to, .. } if *to == me)).collect()
+        self.out.extract_if(.., |action| matches!(action, Action::Send { to, .. } if *to == me)).collect()
     }
 
-    /// Emits the held effects that match, although the writes that they wait for are not durable.
-    pub(super) fn release_held(&mut self, matches: impl Fn(&Effect) -> bool) {
-        self.out.extend(self.writer.release(matches).into_iter().map(Output::from));
+    /// Emits the held actions that match, although the writes that they wait for are not durable.
+    pub(super) fn release_held(&mut self, matches: impl Fn(&Action) -> bool) {
+        self.out.extend(self.writer.release(matches));
     }
 
     /// Writes a value to this peer's disk only. It is not replicated.
@@ -187,12 +188,12 @@ impl Context {
         self.writer.write_local(self.now, local, urgency);
     }
 
-    /// Schedules a flush for records that are encoded only when it is due. Held effects wait for them too.
+    /// Schedules a flush for records that are encoded only when it is due. Held actions wait for them too.
     pub(super) fn promise_write(&mut self, urgency: Urgency) {
         self.writer.promise(self.now, urgency);
     }
 
-    /// Flushes the queued writes without delay, because a client waits for an effect that they hold back.
+    /// Flushes the queued writes without delay, because a client waits for an action that they hold back.
     pub(super) fn expedite_writes(&mut self) {
         self.writer.expedite(self.now);
     }
@@ -223,7 +224,7 @@ impl Context {
     /// Emits the queued store operations. With a token, the driver reports when they are durable.
     pub(super) fn flush_store(&mut self, token: Option<u64>) {
         let ops = std::mem::take(&mut self.store);
-        self.emit(Effect::Store { ops, token });
+        self.emit(Action::Store { ops, token });
     }
 
     /// Ends a tick: emits the queued store operations, then this peer's own writes if they are due.
@@ -233,7 +234,7 @@ impl Context {
         }
         self.writer.refill(self.now, live_members);
         if !self.is_deferring {
-            self.out.extend(self.writer.flush(self.now).map(Output::from));
+            self.out.extend(self.writer.flush(self.now));
         }
     }
 
@@ -298,27 +299,28 @@ impl Context {
         self.payer = namespace;
     }
 
-    /// Emits an effect once all writes so far are durable.
-    pub(super) fn hold(&mut self, effect: Effect) {
-        if self.has(InjectedBug::AnswerTwice) && matches!(effect, Effect::Reply { .. }) {
-            self.emit(effect.clone());
+    /// Emits an action once all writes so far are durable.
+    pub(super) fn hold(&mut self, action: impl Into<Action>) {
+        let action: Action = action.into();
+        if self.has(InjectedBug::AnswerTwice) && matches!(action, Action::Reply { .. }) {
+            self.emit(action.clone());
         }
-        let at_once = self.writer.hold(effect);
+        let at_once = self.writer.hold(action);
         self.emit_all(at_once);
     }
 
     pub(super) fn send(&mut self, to: PeerId, message: impl Into<PeerMessage>) {
-        self.emit(Output::Peer { to, message: message.into() });
+        self.emit(Action::Send { to, message: message.into() });
     }
 
     pub(super) fn report(&mut self, peer: Option<PeerId>, what: BadInput) {
-        self.emit(Effect::Report { peer, what });
+        self.emit(Action::Report { peer, what });
     }
 
     /// Emits an event on this peer only. Used for events that every peer observes: logging them in the ledger would
     /// turn one change into a record per peer.
     pub(super) fn note_here(&mut self, what: &'static str, subject: impl Into<String>, text: impl Into<String>) {
-        self.emit(Effect::Note { note: Note { what, subject: subject.into(), text: text.into() } });
+        self.emit(Action::Note { note: Note { what, subject: subject.into(), text: text.into() } });
     }
 
     pub(super) fn draw16(&mut self) -> [u8; 16] {
@@ -328,12 +330,12 @@ impl Context {
     }
 
     pub(super) fn reply_when_durable(&mut self, request: u64, reply: Reply) {
-        self.hold(Effect::Reply { request, reply: Ok(reply) });
+        self.hold(Action::Reply { request, reply: Ok(reply) });
     }
 
     pub(super) fn retire(&mut self, reason: String) {
         self.retired = true;
-        self.emit(Effect::Retire { reason });
+        self.emit(Action::Retire { reason });
     }
 
     /// The end of a sentence that names the user of the current request, such as ` by alice`. Empty without a user.
@@ -354,8 +356,8 @@ impl Context {
 
 #[cfg(test)]
 impl Context {
-    pub(super) fn take_effects(&mut self) -> Vec<Effect> {
-        Output::effects(self.take_outputs())
+    pub(super) fn take_effects(&mut self) -> Vec<crate::effect::Effect> {
+        crate::effect::Output::effects(self.take_actions())
     }
 
     pub(super) fn set_now(&mut self, now: Now) {

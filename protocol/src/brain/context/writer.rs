@@ -1,6 +1,6 @@
 //! The write path for this peer's records: batch, assign sequence numbers, make durable, and only then push.
 //!
-//! An effect that depends on a write is held until the write is durable. A flush starts immediately if the previous one
+//! An action that depends on a write is held until the write is durable. A flush starts immediately if the previous one
 //! is older than 50 ms, so batching happens only under load. While one flush is in flight the next accumulates, and
 //! writes to the same key are coalesced.
 //!
@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use crate::action::Action;
 use crate::base::ids::PeerId;
 use crate::base::time::Now;
-use crate::effect::Effect;
 use crate::ledger::budget::OwnBudget;
 use crate::ledger::record::{Draft, Frame, Record, RecordKey, SCHEMA, Signature, Stored};
 use crate::ledger::store_op::Local;
@@ -57,7 +57,7 @@ pub struct Writer {
     commit: u64,
     pending: BTreeMap<RecordKey, (u64, Option<Vec<u8>>)>,
     local: Vec<Local>,
-    held: Vec<Effect>,
+    held: Vec<Action>,
     due_ms: Option<u64>,
     flight: Option<Flight>,
     last_flush_ms: Option<u64>,
@@ -80,7 +80,7 @@ pub struct Writer {
 struct Flight {
     commit: u64,
     drafts: Vec<Draft>,
-    held: Vec<Effect>,
+    held: Vec<Action>,
 }
 
 /// The result of a durable flush.
@@ -88,8 +88,8 @@ struct Flight {
 pub struct Durable {
     pub frames: Vec<Arc<Frame>>,
     pub stored: Vec<Arc<Stored>>,
-    /// The effects that waited for the flush, in order.
-    pub held: Vec<Effect>,
+    /// The actions that waited for the flush, in order.
+    pub held: Vec<Action>,
 }
 
 impl Writer {
@@ -222,21 +222,21 @@ impl Writer {
         self.hurry(now, urgency);
     }
 
-    /// Holds an effect until all writes so far are durable. Returns the effect if no write is pending.
+    /// Holds an action until all writes so far are durable. Returns the action if no write is pending.
     #[must_use]
-    pub fn hold(&mut self, effect: Effect) -> Option<Effect> {
+    pub fn hold(&mut self, action: Action) -> Option<Action> {
         if self.due_ms.is_some() {
-            self.held.push(effect);
+            self.held.push(action);
         } else if let Some(flight) = &mut self.flight {
-            flight.held.push(effect);
+            flight.held.push(action);
         } else {
-            return Some(effect);
+            return Some(action);
         }
         None
     }
 
-    /// Returns the matching held effects early, before their writes are durable.
-    pub fn release(&mut self, is_meant: impl Fn(&Effect) -> bool) -> Vec<Effect> {
+    /// Returns the matching held actions early, before their writes are durable.
+    pub fn release(&mut self, is_meant: impl Fn(&Action) -> bool) -> Vec<Action> {
         let in_flight = self.flight.as_mut().map(|flight| &mut flight.held);
         in_flight
             .into_iter()
@@ -251,7 +251,7 @@ impl Writer {
     }
 
     /// Starts the next flush if it is due.
-    pub fn flush(&mut self, now: Now) -> Option<Effect> {
+    pub fn flush(&mut self, now: Now) -> Option<Action> {
         if self.deadline().is_none_or(|due| due > now.ms) {
             return None;
         }
@@ -268,7 +268,7 @@ impl Writer {
         self.due_ms = None;
         self.last_flush_ms = Some(now.ms);
         (self.tokens, self.tokens_at_ms) = (self.tokens_at(now).saturating_sub(1000), now.ms);
-        Some(Effect::Commit { commit: self.commit, drafts, local: self.take_local() })
+        Some(Action::Commit { commit: self.commit, drafts, local: self.take_local() })
     }
 
     /// Takes the last queued value of each local key, in the order of those writes.
@@ -345,15 +345,15 @@ mod tests {
     fn first_write_flushes_immediately_and_later_writes_are_batched() {
         let mut writer = Writer::new(PeerId([1; 32]), 7, at(0));
         writer.write(at(0), key("a"), Some(vec![1]), Urgency::Ordinary);
-        let Some(Effect::Commit { commit, drafts, .. }) = writer.flush(at(0)) else { panic!("due at once") };
+        let Some(Action::Commit { commit, drafts, .. }) = writer.flush(at(0)) else { panic!("due at once") };
         assert_eq!((drafts[0].prev, drafts[0].records.len()), (7, 1));
         writer.write(at(1), key("b"), Some(vec![1]), Urgency::Ordinary);
         writer.write(at(2), key("b"), Some(vec![2]), Urgency::Urgent);
-        assert!(writer.hold(Effect::Changed { apps: vec![], machines: true }).is_none());
+        assert!(writer.hold(Action::Changed { apps: vec![], machines: true }).is_none());
         assert!(writer.flush(at(60)).is_none(), "only one flush may be in flight");
         assert!(writer.committed(commit, &[Signature([0; 64])]).unwrap().held.is_empty());
         assert_eq!(writer.deadline(), Some(50));
-        let Some(Effect::Commit { commit, drafts, .. }) = writer.flush(at(60)) else { panic!("due") };
+        let Some(Action::Commit { commit, drafts, .. }) = writer.flush(at(60)) else { panic!("due") };
         assert_eq!(drafts[0].records.len(), 1, "writes to one key are coalesced");
         assert_eq!(writer.committed(commit, &[Signature([0; 64])]).unwrap().held.len(), 1);
         assert_eq!(writer.last(), 9);
@@ -366,7 +366,7 @@ mod tests {
         let mut leave = |ms: u64| {
             writer.write(at(ms), key("a"), Some(vec![1]), Urgency::Now);
             let due = writer.deadline().unwrap();
-            let Some(Effect::Commit { commit, .. }) = writer.flush(at(due)) else { panic!("due at {due}") };
+            let Some(Action::Commit { commit, .. }) = writer.flush(at(due)) else { panic!("due at {due}") };
             writer.committed(commit, &[Signature([0; 64])]).unwrap();
             due
         };
@@ -379,8 +379,8 @@ mod tests {
     }
 
     #[test]
-    fn effect_is_not_held_without_pending_writes() {
+    fn action_is_not_held_without_pending_writes() {
         let mut writer = Writer::new(PeerId([1; 32]), 0, at(0));
-        assert!(writer.hold(Effect::Changed { apps: vec![], machines: true }).is_some());
+        assert!(writer.hold(Action::Changed { apps: vec![], machines: true }).is_some());
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use super::{Copies, Demand, OwnCopy, Review, log};
+use crate::action::Action;
 use crate::base::ids::{ClaimId, PeerId, TaskId, VolumeId};
 use crate::base::injected_bug::CopyBug;
 use crate::base::order::OrderBy;
@@ -12,7 +13,6 @@ use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::rules::CopyGroup;
 use crate::brain::volumes;
-use crate::effect::Output;
 use crate::ledger::index::copies::BlockVolume;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::model::Volume;
@@ -142,7 +142,7 @@ impl Copies {
                 _ => env.state.ledger().get(&me, &key).is_some_and(|stored| stored.record.value.is_some()),
             };
             if *is_sent {
-                env.cx.emit(Output::Copy { volume: *id, order: Box::new(order.clone()) });
+                env.cx.emit(Action::Copy { volume: *id, order: Box::new(order.clone()) });
             }
         }
     }

@@ -1,17 +1,34 @@
 //! Routes the messages of other peers, and those that this peer sent to itself.
 
+use crate::action::Action;
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::agent::Agent;
 use crate::brain::env::Env;
 use crate::brain::steward::Steward;
 use crate::brain::{Brain, cluster, gossip, journals};
-use crate::effect::{BadInput, Output};
+use crate::effect::BadInput;
 use crate::wire::failover::FailoverMessage;
 use crate::wire::traffic::TrafficMessage;
 use crate::wire::{Message, PeerMessage};
 
 impl Brain {
+    /// Passes a message to the router of its family.
+    pub(super) fn route_message(&mut self, from: PeerId, message: PeerMessage, verified: bool) {
+        // The enum belongs to another crate and is not exhaustive, so the lint is what reports a forgotten variant.
+        #[deny(clippy::wildcard_enum_match_arm)]
+        match message {
+            PeerMessage::Message(message) => self.received(from, message, verified),
+            PeerMessage::Run(message) => self.confined.receive(&mut self.env, &mut self.agent, from, message),
+            PeerMessage::Failover(message) => failover_received(&mut self.env, &mut self.agent, from, message),
+            PeerMessage::Traffic(message) => {
+                traffic_received(&mut self.env, &self.agent, &mut self.steward, from, message)
+            }
+            _ => unreachable!(),
+        }
+    }
+
+    /// Routes a message of protocol 3 or older, if it comes from a member and is verified.
     pub(in crate::brain) fn received(&mut self, from: PeerId, message: Message, verified: bool) {
         let env = &mut self.env;
         if !env.state.ledger().is_admitted(&from) {
@@ -26,6 +43,7 @@ impl Brain {
         if self.identity.ignores(&message) {
             return;
         }
+
         match message {
             Message::Heartbeat { life, clock } => {
                 env.peers.record_heartbeat(&env.state, env.cx.now(), from, life, &clock);
@@ -50,7 +68,7 @@ impl Brain {
             }
             Message::Records(records) => self.take_records(from, records),
             Message::Keep { token, records } => {
-                records.iter().for_each(|one| self.take_alone(one));
+                records.iter().for_each(|record| self.take_alone(record));
                 let is_replayed = journals::confirm_segments(&mut self.env, &records);
                 self.gossip.acknowledge_copies(&mut self.env, from, token, &records, is_replayed);
             }
@@ -67,7 +85,7 @@ impl Brain {
                 from,
                 *message,
             ),
-            Message::Told(records) => records.iter().for_each(|one| self.take_alone(one)),
+            Message::Told(records) => records.iter().for_each(|record| self.take_alone(record)),
             Message::Solicit(solicit) => self.agent.solicited(env, from, &solicit),
             Message::Release(release) => self.agent.released(env, &release),
             Message::Award(award) => self.agent.awarded(env, from, &award),
@@ -99,18 +117,10 @@ impl Brain {
             if own.is_empty() {
                 return;
             }
-            for output in own {
-                let Output::Peer { message, .. } = output else { continue };
-                #[deny(clippy::wildcard_enum_match_arm)]
-                match message {
-                    PeerMessage::Message(message) => self.received(me, message, true),
-                    PeerMessage::Run(message) => self.confined.receive(&mut self.env, &mut self.agent, me, message),
-                    PeerMessage::Failover(message) => failover_received(&mut self.env, &mut self.agent, me, message),
-                    PeerMessage::Traffic(message) => {
-                        traffic_received(&mut self.env, &self.agent, &mut self.steward, me, message);
-                    }
-                    _ => unreachable!(),
-                }
+
+            for action in own {
+                let Action::Send { message, .. } = action else { continue };
+                self.route_message(me, message, true);
                 self.deliver_changes();
             }
             self.tick();
@@ -123,7 +133,7 @@ fn is_member(env: &Env, peer: &PeerId) -> bool {
 }
 
 /// Routes a message about a machine that has stopped answering, unless its sender is no member.
-pub(in crate::brain) fn failover_received(env: &mut Env, agent: &mut Agent, from: PeerId, message: FailoverMessage) {
+fn failover_received(env: &mut Env, agent: &mut Agent, from: PeerId, message: FailoverMessage) {
     if !is_member(env, &from) {
         return;
     }
@@ -138,13 +148,7 @@ pub(in crate::brain) fn failover_received(env: &mut Env, agent: &mut Agent, from
 }
 
 /// Routes a message about traffic, unless its sender is no member.
-pub(in crate::brain) fn traffic_received(
-    env: &mut Env,
-    agent: &Agent,
-    steward: &mut Steward,
-    from: PeerId,
-    message: TrafficMessage,
-) {
+fn traffic_received(env: &mut Env, agent: &Agent, steward: &mut Steward, from: PeerId, message: TrafficMessage) {
     if !is_member(env, &from) {
         return;
     }

@@ -1,4 +1,4 @@
-//! Routes inputs and changes to the components. No decision is made here.
+//! Routes triggers and changes to the components. No decision is made here.
 //!
 //! - `messages`: messages from other peers and from this peer to itself.
 //! - `requests`: requests of clients.
@@ -10,48 +10,92 @@ mod messages;
 mod records;
 mod requests;
 
-use crate::brain::{Brain, agent};
-use crate::event::Event;
-use crate::model::access::Scope;
-pub(super) use messages::{failover_received, traffic_received};
-
-/// The user in events about a request that names none.
-const UNNAMED_USER: &str = "an administrator";
+use crate::brain::{Brain, agent, copies, volumes};
+use crate::model::traffic::Traffic;
+use crate::trigger::Trigger;
 
 impl Brain {
-    /// Passes an event to the component that handles it.
-    pub(super) fn route(&mut self, event: Event) {
-        match event {
-            Event::Woke => {}
-            Event::Link { peer, up } => {
-                self.env.peers.link_changed(self.env.cx.now(), &peer, up);
+    /// Passes a trigger to the component that handles it.
+    pub(super) fn route(&mut self, trigger: Trigger) {
+        let env = &mut self.env;
+        match trigger {
+            // The tick that follows does the work that is due.
+            Trigger::Woke => {}
+            Trigger::Request { id, request } => self.route_request(id, request),
+
+            // Other peers.
+            Trigger::Link { peer, up } => {
+                env.peers.link_changed(env.cx.now(), &peer, up);
                 self.identity.link_changed(&peer, up);
                 self.cluster.places.link_changed(peer, up);
-                self.gossip.linked(&mut self.env, peer, up);
+                self.gossip.linked(env, peer, up);
             }
-            Event::Received { from, message, verified } => self.received(from, message, verified),
-            Event::Committed { commit, signatures } => self.committed(commit, &signatures),
-            Event::Stored { token } => self.gossip.stored(&mut self.env.cx, token),
-            Event::VitalsSigned { counter, signature } => self.gossip.report_signed(&mut self.env, counter, signature),
-            Event::Task { claim, report } => self.agent.reported(&mut self.env, claim, report),
-            Event::Silent { claim } => self.agent.mark_silent(&claim),
-            Event::Prepared { job, result } => {
-                self.copies.job_finished(&mut self.env, job, result.is_ok());
-                self.agent.job_finished(&mut self.env, job, result);
+            Trigger::Received { from, message, verified } => self.route_message(from, message, verified),
+            Trigger::LinkProbed { peer, is_unacknowledged } => {
+                env.peers.link_probed(env.cx.now(), &peer, is_unacknowledged)
             }
-            Event::TasksFound => self.tasks_found(),
-            Event::Lease { claim, word } => self.agent.handle_lease(&mut self.env, claim, word),
-            Event::Rights { namespace, result } => self.agent.handle_rights(&mut self.env, &namespace, result),
-            Event::Permits { name, result } => self.agent.handle_permits(&mut self.env, &name, result),
-            Event::Transfer { id, report } => {
-                self.copies.handle_transfer(&self.env, id, &report);
-                self.moves.handle_transfer(&mut self.env, id, report);
+            Trigger::Place(fact) => self.cluster.places.learn(env, *fact),
+
+            // The store and the key.
+            Trigger::Committed { commit, signatures } => self.committed(commit, &signatures),
+            Trigger::Stored { token } => self.gossip.stored(&mut env.cx, token),
+            Trigger::VitalsSigned { counter, signature } => self.gossip.report_signed(env, counter, signature),
+
+            // Tasks.
+            Trigger::Prepared { job, result } => {
+                self.copies.job_finished(env, job, result.is_ok());
+                self.agent.job_finished(env, job, result);
             }
-            Event::Measured { load_millis, images, disk_full } => {
-                self.agent.measured(&mut self.env, load_millis, images, disk_full)
+            Trigger::Task { claim, report } => self.agent.reported(env, claim, report),
+            Trigger::Silent { claim } => self.agent.mark_silent(&claim),
+            Trigger::KilledForShortage(claim) => self.agent.killed_for_shortage(env, claim),
+            Trigger::TasksFound => self.tasks_found(),
+            Trigger::RequestsEnded(claim) => self.agent.requests_ended(env, claim),
+
+            // The lock group.
+            Trigger::Lease { claim, word } => self.agent.handle_lease(env, claim, word),
+            Trigger::Rights { namespace, result } => self.agent.handle_rights(env, &namespace, result),
+            Trigger::Permits { name, result } => self.agent.handle_permits(env, &name, result),
+            Trigger::SoleVoter(voter) => env.sole_voter = voter,
+
+            // Volumes.
+            Trigger::Volumes(scan) => self.resources.volumes_scanned(env, *scan),
+            Trigger::Snapshots { volume, record } => volumes::publish_snapshots(env, volume, &record),
+            Trigger::Transfer { id, report } => {
+                self.copies.handle_transfer(env, id, &report);
+                self.moves.handle_transfer(env, id, report);
             }
-            Event::CpuMeasured { tasks } => agent::report_cpu(&mut self.env, tasks),
-            Event::Request { id, request } => self.requested(id, &Scope::administrator(UNNAMED_USER), request),
+            Trigger::Copy { volume, report } => self.copies.reported(volume, *report),
+            Trigger::CopySupport(support) => copies::set_support(env, support),
+
+            // Measurements.
+            Trigger::Measured { load_millis, images, disk_full } => {
+                self.agent.measured(env, load_millis, images, disk_full)
+            }
+            Trigger::CpuMeasured { tasks } => agent::report_cpu(env, tasks),
+            Trigger::Sample(sample) => self.agent.sampled(env, &sample),
+            Trigger::DiskMeasured { namespace, measured } => self.agent.disk_measured(env, &namespace, &measured),
+            Trigger::DiskFree(bytes) => self.agent.free_space_measured(env, bytes),
+            Trigger::Traffic(samples) => {
+                self.agent.proxy_sampled(env, samples);
+                self.steward.resize_by_traffic(env);
+            }
+            Trigger::Demand { app, service } => self.agent.report_traffic(env, vec![Traffic::of(app, service)]),
+
+            // Only the simulator sends these.
+            Trigger::ConfineRuns(bug) => {
+                env.confinement.is_forced = true;
+                env.confinement.bug = bug;
+            }
+            Trigger::IgnoreHostOwners => env.state.ignore_host_owners(),
+            Trigger::Inject(bug) => env.cx.inject_copy_bug(bug),
+            Trigger::InjectGangBug(bug) => env.cx.gang_bug = Some(bug),
+            Trigger::InjectHoldBug(bug) => env.cx.hold_bug = Some(bug),
+            Trigger::InjectOutageBug(bug) => env.cx.outage_bug = Some(bug),
+            Trigger::InjectResizeBug(bug) => env.cx.resize_bug = Some(bug),
+            Trigger::InjectSleepBug(bug) => env.cx.sleep_bug = Some(bug),
+            Trigger::InjectSpareBug(bug) => self.agent.inject_spare_bug(bug),
+            Trigger::InjectSummaryBug(bug) => env.cx.summary_bug = Some(bug),
         }
     }
 

@@ -1,22 +1,63 @@
 //! Routes the requests of clients.
 
+use crate::action::Action;
 use crate::brain::edits::Purpose;
 use crate::brain::requests::{self, Origin};
-use crate::brain::{Brain, cluster, resources, steward};
-use crate::effect::{Effect, Reply};
-use crate::event::Request;
+use crate::brain::{Brain, cluster, copies, resources, steward};
+use crate::effect::Reply;
+use crate::event::{ClientRequest, Request};
 use crate::ledger::index::Image;
 use crate::model::access::Scope;
 use crate::model::namespace::qualify;
 
+/// The user in events about a request that names none.
+const UNNAMED_USER: &str = "an administrator";
+
 impl Brain {
-    pub(super) fn requested(&mut self, id: u64, scope: &Scope, request: Request) {
+    /// Passes a request to the component that handles it and replies to it.
+    pub(super) fn route_request(&mut self, id: u64, request: ClientRequest) {
+        let env = &mut self.env;
+        match request {
+            ClientRequest::Request(request) => self.requested(id, &Scope::administrator(UNNAMED_USER), request),
+
+            // Apps.
+            ClientRequest::Services { scope, change, app, action } => {
+                let origin = Origin { request: id, change, by: scope };
+                self.requests.change_services(env, &origin, &app, action);
+            }
+            ClientRequest::FetchRuns { namespace, name } => self.confined.fetch(env, id, (namespace, name)),
+
+            // Volumes.
+            ClientRequest::VolumeRestored { scope, name, id: volume } => {
+                resources::volume_restored(env, &mut self.agent, id, &scope, &name, volume)
+            }
+            ClientRequest::VolumeBackup { name, event } => resources::note_backup(env, id, &name, event),
+            ClientRequest::PromoteCopy { scope, name, accept_data_loss } => {
+                copies::promote(env, id, &scope, &name, accept_data_loss)
+            }
+            ClientRequest::ScrubVolume { scope, name } => copies::scrub(env, id, &scope, &name),
+
+            // Routes and addresses.
+            ClientRequest::RouteSettings { user, change } => resources::change_route_settings(env, id, &user, change),
+            ClientRequest::Certificates(change) => resources::change_certificates(env, id, change),
+            ClientRequest::Floating { address, change } => resources::change_floating(env, id, address, change),
+
+            // The cluster.
+            ClientRequest::ClusterBackup { at, change } => resources::change_backups(env, id, at, change),
+            ClientRequest::Retire { peer } => cluster::retire(env, &mut self.retention, id, peer),
+            ClientRequest::Pool { name, change } => resources::change_pool(env, id, &name, change),
+            ClientRequest::Setting(change) => resources::change_setting(env, id, &change),
+        }
+    }
+
+    /// Passes on a request that takes its namespace and its user from `scope`, and replies if it is refused.
+    fn requested(&mut self, id: u64, scope: &Scope, request: Request) {
         let env = &mut self.env;
         let origin = |change, user| Origin { request: id, change, by: build!(Scope { user, ..scope.clone() }) };
         let refused = match request {
             Request::Scoped { scope, request } => {
                 if let Err(refusal) = requests::check_write_share(env, &scope.namespace, &request) {
-                    return env.cx.emit(Effect::Reply { request: id, reply: Err(refusal) });
+                    return env.cx.emit(Action::Reply { request: id, reply: Err(refusal) });
                 }
                 env.cx.set_user(Some(scope.user.clone()));
                 env.cx.set_payer(Some(scope.namespace.clone()));
@@ -110,8 +151,9 @@ impl Brain {
             }
             Request::Restarting { until } => cluster::announce_restart(env, &mut self.agent, id, until),
         };
+
         if let Err(refusal) = refused {
-            env.cx.emit(Effect::Reply { request: id, reply: Err(refusal) });
+            env.cx.emit(Action::Reply { request: id, reply: Err(refusal) });
         }
     }
 }

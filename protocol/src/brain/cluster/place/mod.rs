@@ -24,12 +24,12 @@ use self::plain::PlainPaths;
 use self::relays::Relays;
 use self::segments::Segments;
 use super::Cluster;
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::ids::PeerId;
 use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
-use crate::effect::Output;
 use crate::ledger::index::LedgerIndex;
 use crate::ledger::record::Kind;
 use crate::membership::State;
@@ -64,7 +64,7 @@ struct Contacts {
     linked: BTreeSet<PeerId>,
     /// The members that have dialled this machine's port, with their source addresses.
     callers: BTreeMap<PeerId, IpAddr>,
-    /// The id of the latest [`Output::Prove`].
+    /// The id of the latest [`Action::Prove`].
     last_proof: u64,
 }
 
@@ -73,7 +73,7 @@ impl Contacts {
     fn prove(&mut self, env: &mut Env, peer: PeerId, address: SocketAddr) -> u64 {
         self.last_proof += 1;
         let is_older = env.state.index().is_older(&peer);
-        env.cx.emit(Output::Prove { id: self.last_proof, peer, address, is_older });
+        env.cx.emit(Action::Prove { id: self.last_proof, peer, address, is_older });
         self.last_proof
     }
 }
