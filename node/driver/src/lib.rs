@@ -1,18 +1,20 @@
 //! Internal: what this crate adds after version 0.1.3 may change in any release.
 //!
-//! Runs the [`Brain`] on its own thread: feeds it events and performs its effects.
+//! Runs the [`Brain`] on its own thread: feeds it triggers and performs its actions.
 //!
 //! There are four inputs: durability reports from the store, [`Event`]s from the mesh and the executor, [`Call`]s from
-//! the API, and the brain's own deadline. The driver drains the queued input, performs the effects in order, and only
+//! the API, and the brain's own deadline. The driver drains the queued input, performs the actions in order, and only
 //! then waits again. It checks the deadline after draining, so a peer that was paused reads its neighbours' heartbeats
 //! before it suspects them. It also starts a flush only then, so that one commit serves all the drained input.
-//! The effects of that input are performed together too, so the threads that receive them wake once.
+//! The actions of that input are performed together too, so the threads that receive them wake once.
 //!
 //! The driver verifies signatures only for messages that the brain reports as new, so duplicates cost no cryptography.
 //!
-//! [`ports`] defines the outputs and `perform` dispatches effects to them. `pending` tracks requests, `changes`
+//! [`ports`] defines the outputs and `perform` dispatches actions to them. `pending` tracks requests, `changes`
 //! notifies watchers, [`counters`] counts rejected input, [`clock`] reads the time, and `wait` blocks the thread.
 //! `executor_port` connects the executor.
+//!
+//! `released` converts the released ports to the current ones.
 //!
 //! Other threads reach the brain through [`handle`], and follow it through [`updates`] and [`events`]. [`store`] keeps the
 //! ledger on disk.
@@ -26,6 +28,7 @@ pub mod handle;
 mod pending;
 mod perform;
 pub mod ports;
+mod released;
 pub mod store;
 pub mod updates;
 mod wait;
@@ -37,7 +40,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use rialto_protocol::event::Request;
-use rialto_protocol::{Brain, Config, Event, Input, Output, Restored};
+use rialto_protocol::{Action, Brain, Config, Event, Input, Restored, Trigger};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -47,7 +50,7 @@ use crate::updates::Updates;
 
 use changes::Changes;
 use pending::Pending;
-use ports::Ports;
+use ports::{DriverPorts, Ports};
 use wait::Waiter;
 
 /// Maximum number of events, and of inputs from the mesh, queued for the brain. Senders wait when a queue is full.
@@ -58,8 +61,8 @@ const CALLS_QUEUED_MAX: usize = 1_024;
 const BATCH_MAX: usize = 512;
 /// Maximum number of inputs taken from one queue in a row. Similar inputs run the same code, which is then cached.
 const TURN_MAX: usize = 32;
-/// How long effects wait for further input to be drained. The time is checked after each round of turns.
-const EFFECTS_WAIT: Duration = Duration::from_millis(4);
+/// How long actions wait for further input to be drained. The time is checked after each round of turns.
+const ACTIONS_WAIT: Duration = Duration::from_millis(4);
 
 /// The reason why the brain's thread ended.
 #[derive(Debug)]
@@ -122,14 +125,26 @@ impl Channels {
         Self { handle: Handle::new(calls, changes_seen).submitting_to(submissions), events, inputs, mesh, receivers }
     }
 
-    /// Starts the brain on its thread. The returned channel yields the reason why it ended. If the channel closes
-    /// without a value, the brain has panicked and the process must exit, because its state can no longer be trusted.
+    /// Like [`Channels::start_with`], with the released ports.
     pub fn start(
         self,
         config: Config,
         restored: Restored,
         store: Store,
         ports: Ports,
+        stop: CancellationToken,
+    ) -> tokio::sync::oneshot::Receiver<Ended> {
+        self.start_with(config, restored, store, ports.into(), stop)
+    }
+
+    /// Starts the brain on its thread. The returned channel yields the reason why it ended. If the channel closes
+    /// without a value, the brain has panicked and the process must exit, because its state can no longer be trusted.
+    pub fn start_with(
+        self,
+        config: Config,
+        restored: Restored,
+        store: Store,
+        ports: DriverPorts,
         stop: CancellationToken,
     ) -> tokio::sync::oneshot::Receiver<Ended> {
         let (ended, has_ended) = tokio::sync::oneshot::channel();
@@ -143,13 +158,13 @@ impl Channels {
             .spawn(move || {
                 // The ports may spawn tasks.
                 let _entered = runtime.as_ref().map(tokio::runtime::Handle::enter);
-                let (brain, first) = Brain::open(config, restored, clock::now());
+                let (brain, first) = Brain::boot(config, restored, clock::now());
                 let mut driver = Driver {
                     brain,
                     ports,
                     writer,
                     awaited: FuturesUnordered::new(),
-                    outputs: first,
+                    actions: first,
                     pending: Pending::default(),
                     changes: Changes::new(receivers.changes),
                     readings,
@@ -173,12 +188,12 @@ impl Default for Channels {
 /// The brain with its outputs.
 struct Driver {
     brain: Brain,
-    ports: Ports,
+    ports: DriverPorts,
     writer: crate::store::Writer,
-    /// The results of the executor's preparations and waits. A discarded one yields no input.
-    awaited: FuturesUnordered<BoxFuture<'static, Option<Input>>>,
-    /// The outputs that have not been performed yet, in order.
-    outputs: Vec<Output>,
+    /// The results of the executor's preparations and waits. A discarded one yields no trigger.
+    awaited: FuturesUnordered<BoxFuture<'static, Option<Trigger>>>,
+    /// The actions that have not been performed yet, in order.
+    actions: Vec<Action>,
     pending: Pending,
     changes: Changes,
     readings: Arc<Readings>,
@@ -242,7 +257,7 @@ impl Driver {
             if done.is_empty() && mesh.is_empty() && events.is_empty() && calls.is_empty() && submissions.is_empty() {
                 break;
             }
-            if performed_at.elapsed() >= EFFECTS_WAIT {
+            if performed_at.elapsed() >= ACTIONS_WAIT {
                 self.perform()?;
                 performed_at = Instant::now();
             }
@@ -252,8 +267,8 @@ impl Driver {
 
     fn on_durable(&mut self, report: Done) -> Result<(), Ended> {
         match report {
-            Done::Committed { commit, signatures } => self.take(Event::Committed { commit, signatures }),
-            Done::Stored { token } => self.take(Event::Stored { token }),
+            Done::Committed { commit, signatures } => self.take(Trigger::Committed { commit, signatures }),
+            Done::Stored { token } => self.take(Trigger::Stored { token }),
             Done::Failed(error) => return Err(Ended::StoreFailed(error)),
         }
         Ok(())
@@ -293,7 +308,7 @@ impl Driver {
                     self.writer.note_deletion();
                 }
                 if let Some(id) = self.pending.add(answer) {
-                    self.take(Event::Request { id, request });
+                    self.take(Trigger::Request { id, request: request.into() });
                 }
             }
         }
@@ -301,17 +316,18 @@ impl Driver {
 
     fn on_submission(&mut self, (request, answer): Submission) {
         if let Some(id) = self.pending.add(answer) {
-            self.take(Input::Request { id, request });
+            self.take(Trigger::Request { id, request });
         }
     }
 
-    fn take(&mut self, input: impl Into<Input>) {
-        self.outputs.append(&mut self.brain.step_queued(clock::now(), input.into()));
+    /// Passes a trigger to the brain. The channels carry released inputs, which are converted here.
+    fn take(&mut self, input: impl Into<Trigger>) {
+        self.actions.append(&mut self.brain.react_queued(clock::now(), input.into()));
     }
 
     /// Does the work that is due, which includes the flush of what the drained input has written.
     fn wake(&mut self) {
-        self.outputs.append(&mut self.brain.step(clock::now(), Event::Woke.into()));
+        self.actions.append(&mut self.brain.react(clock::now(), Trigger::Woke));
     }
 }
 

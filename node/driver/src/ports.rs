@@ -1,4 +1,7 @@
 //! The interfaces through which the driver reaches the network, the executor and the lock group.
+//!
+//! No method of [`NetworkPort`], [`TaskPort`] or [`LeasePort`] has a default, so an implementation that forgets one does not
+//! compile. [`Network`], [`Tasks`], [`Leases`] and [`Ports`] are their released forms.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,81 +20,81 @@ use tokio::sync::oneshot;
 
 use super::counters::Counters;
 use crate::events::EventLog;
+pub use crate::released::{Leases, Network, Ports, Tasks};
 use crate::store::Sign;
 
 /// Sends messages to other peers. Calls never block; a message that cannot be sent soon is dropped and counted.
-pub trait Network: Send {
-    fn send(&self, to: PeerId, message: Message);
+pub trait NetworkPort: Send {
+    fn send(&self, to: PeerId, message: PeerMessage);
+
     /// Sends a frame to a peer that reads the packed encoding.
-    fn send_packed(&self, to: PeerId, frame: Arc<Frame>) {
-        self.send(to, Message::Frame(frame));
-    }
-    /// Sends a message that is newer than [`Message`].
-    fn send_newer(&self, _to: PeerId, _message: PeerMessage) {}
+    fn send_packed(&self, to: PeerId, frame: Arc<Frame>);
+
     fn links(&self, peers: Vec<(PeerId, Vec<String>)>);
+
     fn members(&self, peers: Vec<(PeerId, Vec<String>)>);
+
     /// Allows or refuses new connections of the lock group.
-    fn lock_traffic(&self, _allowed: bool) {}
+    fn lock_traffic(&self, allowed: bool);
+
     /// Starts work on the data of a volume move. Its result arrives as an event.
-    fn transfer(&self, _id: MoveId, _transfer: Transfer) {}
+    fn transfer(&self, id: MoveId, transfer: Transfer);
+
     /// Replaces the order for this machine's copy of a block volume. Its reports arrive as inputs.
-    fn order_copy(&self, _volume: VolumeId, _order: CopyOrder) {}
+    fn order_copy(&self, volume: VolumeId, order: CopyOrder);
+
     /// Whether the kernel is retransmitting to a member and gets no acknowledgement.
-    fn is_unacknowledged(&self, _peer: PeerId) -> bool {
-        false
-    }
+    fn is_unacknowledged(&self, peer: PeerId) -> bool;
+
     /// Dials a member at exactly this address. Returns the channel for the result, or `None` if it cannot.
-    fn prove(&self, _peer: PeerId, _address: SocketAddr, _is_older: bool) -> Option<oneshot::Receiver<Proof>> {
-        None
-    }
+    fn prove(&self, peer: PeerId, address: SocketAddr, is_older: bool) -> Option<oneshot::Receiver<Proof>>;
 }
 
 /// Starts and stops tasks. Calls never block; results arrive as events.
-pub trait Tasks: Send + Sync {
+pub trait TaskPort: Send + Sync {
     fn start(&self, claim: ClaimId, spec: Arc<TaskSpec>);
+
     fn stop(&self, claim: ClaimId, grace_ms: u64);
+
     fn forget(&self, claim: ClaimId);
 
     /// Obtains a task's image, secrets and mounts without starting it. Returns the channel for the result, or `None` if
     /// there is nothing to obtain.
-    fn prepare(&self, _job: ClaimId, _spec: Arc<TaskSpec>) -> Option<oneshot::Receiver<Result<(), String>>> {
-        None
-    }
+    fn prepare(&self, job: ClaimId, spec: Arc<TaskSpec>) -> Option<oneshot::Receiver<Result<(), String>>>;
 
     /// Cancels a preparation, or releases its image.
-    fn discard(&self, _job: ClaimId) {}
+    fn discard(&self, job: ClaimId);
 
     /// Changes the CPU reservation and the limits of a task without restarting it.
-    fn resize(&self, _claim: ClaimId, _cpu_millis: u64, _limits: Resources) {}
+    fn resize(&self, claim: ClaimId, cpu_millis: u64, limits: Resources);
 
     /// Returns a channel that resolves once no proxy is connected to these ports of a task, or `None` if none can be.
-    fn await_requests(&self, _claim: ClaimId, _ports: Vec<u16>) -> Option<oneshot::Receiver<()>> {
-        None
-    }
+    fn await_requests(&self, claim: ClaimId, ports: Vec<u16>) -> Option<oneshot::Receiver<()>>;
 }
 
 /// Acquires and releases the leases of tasks. Calls never block; results arrive as events.
-pub trait Leases: Send + Sync {
+pub trait LeasePort: Send + Sync {
     fn acquire(&self, claim: ClaimId, need: Need);
+
     fn release(&self, claim: ClaimId);
 
     /// Sends a request about the rights under a hard limit. Without a response, the machine gets no rights.
-    fn rights(&self, _request: RightsRequest) {}
+    fn rights(&self, request: RightsRequest);
 
     /// Sends a request about the permits under a disruption budget. Without a response, the task keeps running.
-    fn permits(&self, _request: PermitRequest) {}
+    fn permits(&self, request: PermitRequest);
 }
 
 /// The ports of one peer.
-pub struct Ports {
+pub struct DriverPorts {
     pub me: PeerId,
     /// Signs a 32-byte hash with this peer's key.
     pub sign: Sign,
     /// Checks every signature in a message.
     pub verify: Box<dyn Fn(&Message) -> bool + Send>,
-    pub network: Box<dyn Network>,
-    pub tasks: Arc<dyn Tasks>,
-    pub leases: Arc<dyn Leases>,
+    pub network: Box<dyn NetworkPort>,
+    pub tasks: Arc<dyn TaskPort>,
+    pub leases: Arc<dyn LeasePort>,
     pub events: EventLog,
     pub counters: Counters,
 }

@@ -12,7 +12,7 @@ use rialto_node_api as api;
 use rialto_node_base::background;
 use rialto_node_block::Copies;
 use rialto_node_driver::handle::Handle;
-use rialto_node_driver::ports::Network;
+use rialto_node_driver::ports::NetworkPort;
 use rialto_node_mesh::{Mesh, MeshEvent, MeshNotice, Packet};
 use rialto_node_runner::{Failure, Name, OrClosed, succeeded, supervise};
 use rialto_protocol::base::ids::{MoveId, PeerId, VolumeId};
@@ -84,12 +84,17 @@ impl LastFrame {
     }
 }
 
-impl Network for Net {
-    fn send(&self, to: PeerId, message: Message) {
+impl NetworkPort for Net {
+    fn send(&self, to: PeerId, message: PeerMessage) {
         let packet = match message {
-            Message::Frame(frame) => self.plain.packet(frame, |frame| Packet::of(&Message::Frame(frame.clone()))),
-            sightings @ Message::Sightings(_) => return self.mesh.respond(to, Packet::of(&sightings)),
-            other => Packet::of(&other),
+            PeerMessage::Message(Message::Frame(frame)) => {
+                self.plain.packet(frame, |frame| Packet::of(&Message::Frame(frame.clone())))
+            }
+            PeerMessage::Message(sightings @ Message::Sightings(_)) => {
+                return self.mesh.respond(to, Packet::of(&sightings));
+            }
+            PeerMessage::Message(other) => Packet::of(&other),
+            newer => Packet::newer(&newer),
         };
         // The mesh counts dropped messages, and anti-entropy repairs the loss.
         self.mesh.send(to, packet);
@@ -97,10 +102,6 @@ impl Network for Net {
 
     fn send_packed(&self, to: PeerId, frame: Arc<Frame>) {
         self.mesh.send(to, self.packed.packet(frame, Packet::packed));
-    }
-
-    fn send_newer(&self, to: PeerId, message: PeerMessage) {
-        self.mesh.send(to, Packet::newer(&message));
     }
 
     fn links(&self, peers: Vec<(PeerId, Vec<String>)>) {

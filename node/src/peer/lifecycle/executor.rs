@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rialto_node_base::sys::delegation::parent_cgroup;
 use rialto_node_base::sys::kernel::check_kernel;
 use rialto_node_base::sys::probe::probe;
-use rialto_node_driver::ports::Tasks;
+use rialto_node_driver::ports::TaskPort;
 use rialto_node_executor as executor;
 use rialto_node_executor::deadlines::Deadlines;
 use rialto_node_executor::logs::LogStore;
@@ -19,11 +19,12 @@ use rialto_node_task::host_image::exposed_directory;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::resources::MEMORY_BYTES;
-use rialto_protocol::model::{Executor as Described, TaskSpec};
+use rialto_protocol::model::{Executor as Described, Resources, TaskSpec};
 use rialto_protocol::{Event, Input};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::config::{Config, ExecutorKind};
+use crate::peer::adapters::task_port::ExecutorPort;
 use crate::peer::context::Context;
 use crate::peer::services::secrets::SecretManager;
 use crate::peer::warnings::{Warnings, warn};
@@ -33,7 +34,7 @@ const REPORTS_QUEUED_MAX: usize = 1_024;
 
 /// The started executor and the handles that the rest of the peer uses.
 pub struct ExecutorSetup {
-    pub tasks: Arc<dyn Tasks>,
+    pub tasks: Arc<dyn TaskPort>,
     pub described: Described,
     /// Present if the machine runs containers.
     pub images: Option<Images>,
@@ -94,7 +95,8 @@ pub fn start(
     let executor = Arc::new(executor);
     let looked_at = Arc::downgrade(&executor);
     let is_idle = Arc::new(move || looked_at.upgrade().is_none_or(|executor| executor.is_idle()));
-    ExecutorSetup { tasks: executor, described, images, logs, network, sessions, is_idle, reports }
+    let tasks = Arc::new(ExecutorPort(executor));
+    ExecutorSetup { tasks, described, images, logs, network, sessions, is_idle, reports }
 }
 
 fn containers(
@@ -224,7 +226,7 @@ impl NoTasks {
     }
 }
 
-impl Tasks for NoTasks {
+impl TaskPort for NoTasks {
     fn start(&self, claim: ClaimId, _: Arc<TaskSpec>) {
         self.fail(claim);
     }
@@ -234,6 +236,18 @@ impl Tasks for NoTasks {
     }
 
     fn forget(&self, _: ClaimId) {}
+
+    fn prepare(&self, _: ClaimId, _: Arc<TaskSpec>) -> Option<oneshot::Receiver<Result<(), String>>> {
+        None
+    }
+
+    fn discard(&self, _: ClaimId) {}
+
+    fn resize(&self, _: ClaimId, _: u64, _: Resources) {}
+
+    fn await_requests(&self, _: ClaimId, _: Vec<u16>) -> Option<oneshot::Receiver<()>> {
+        None
+    }
 }
 
 #[cfg(test)]

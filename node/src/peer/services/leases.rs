@@ -13,7 +13,7 @@ use rialto_locks::KeySpace;
 use rialto_node_api::key_space_of;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
-use rialto_node_driver::ports::Leases;
+use rialto_node_driver::ports::LeasePort;
 use rialto_node_executor::deadlines::Deadlines;
 use rialto_node_runner::{Failure, Name, OrClosed, joined, succeeded};
 use rialto_protocol::Event;
@@ -52,7 +52,7 @@ pub struct LeaseManager {
 /// The receiving end of the manager's commands.
 pub struct Commands(mpsc::UnboundedReceiver<Command>);
 
-impl Leases for LeaseManager {
+impl LeasePort for LeaseManager {
     fn acquire(&self, claim: ClaimId, need: Need) {
         // Sending fails only during shutdown.
         let _ = self.commands.send(Command::Acquire(claim, need));
