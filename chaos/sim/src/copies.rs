@@ -120,9 +120,9 @@ impl World {
         let target = &mut self.machines[machine];
         let now = target.now(self.now_us);
         let Some(brain) = target.brain.as_mut().filter(|_| !target.paused) else { return };
-        let outputs = brain.step(now, input);
+        let actions = brain.react(now, input.into());
         self.trace.mix(machine as u64);
-        self.perform(machine, outputs);
+        self.perform(machine, actions);
         self.arm(machine);
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rialto_protocol::Input;
+use rialto_protocol::Trigger;
 use rialto_protocol::base::ids::{ClaimId, VolumeId};
 use rialto_protocol::model::disk_use::DiskMeasurement;
 
@@ -66,8 +66,8 @@ impl World {
             measured.volumes.extend(volumes.map(|id| (*id, written.volumes.get(id).copied().unwrap_or(0))));
             let now = self.machines[machine].now(self.now_us);
             let Some(brain) = self.machines[machine].brain.as_mut() else { return };
-            let outputs = brain.step(now, Input::DiskMeasured { namespace, measured });
-            self.perform(machine, outputs);
+            let actions = brain.react(now, Trigger::DiskMeasured { namespace, measured });
+            self.perform(machine, actions);
             self.arm(machine);
         }
     }
@@ -76,8 +76,8 @@ impl World {
     pub fn report_free_space(&mut self, machine: usize, bytes: u64) {
         let now = self.machines[machine].now(self.now_us);
         let Some(brain) = self.machines[machine].brain.as_mut() else { return };
-        let outputs = brain.step(now, Input::DiskFree(bytes));
-        self.perform(machine, outputs);
+        let actions = brain.react(now, Trigger::DiskFree(bytes));
+        self.perform(machine, actions);
         self.arm(machine);
     }
 }

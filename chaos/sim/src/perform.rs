@@ -1,14 +1,15 @@
-//! The simulated driver, which performs each effect of a brain.
+//! The simulated driver, which performs each action of a brain.
 
 use std::sync::Arc;
 
 use rialto_protocol::base::ids::{ChangeId, ClaimId, PeerId};
+use rialto_protocol::effect::{BadInput, Reply, RequestError};
 use rialto_protocol::ledger::clock_report::clock_report_to_sign;
 use rialto_protocol::ledger::record::{Draft, Kind, Stored};
 use rialto_protocol::ledger::store_op::{Local, StoreOp};
 use rialto_protocol::model::Health;
 use rialto_protocol::wire::{Message, PeerMessage};
-use rialto_protocol::{Effect, Event, Input, Output};
+use rialto_protocol::{Action, Event, Input};
 
 use crate::disk::{Completion, Transaction};
 use crate::executor::{ContainerStep, Todo};
@@ -21,108 +22,114 @@ use crate::transactions::LockTransaction;
 use crate::world::{Response, SimEvent, World};
 
 impl World {
-    pub(super) fn perform(&mut self, machine: usize, outputs: Vec<Output>) {
-        for output in outputs {
-            if let Output::Copy { volume, order } = output {
-                self.trace.mix_bytes(&volume.0);
-                self.order_copy(machine, volume, *order);
-                continue;
-            }
-            if let Output::Peer {
-                to,
-                message: message @ (PeerMessage::Traffic(_) | PeerMessage::Run(_) | PeerMessage::Failover(_)),
-            } = output
-            {
-                self.send_newer(machine, &to, message);
-                continue;
-            }
-            if let Output::ProbeLink { peer } = output {
-                self.probe_link(machine, peer);
-                continue;
-            }
-            if let Output::Prove { id, peer, address, .. } = output {
-                self.prove(machine, id, peer, address);
-                continue;
-            }
-            if let Output::AwaitRequests { claim, .. } = output {
-                let (process, at_us) = (self.machines[machine].process, self.now_us + self.rng.between(1, 300_000));
-                self.schedule(at_us, SimEvent::Tell { machine, process, input: Input::RequestsEnded(claim).into() });
-                continue;
-            }
-            if let Output::Resize { claim, cpu_millis, limits } = output {
-                self.trace.mix_bytes(&cpu_millis.to_le_bytes());
-                self.machines[machine].executor.resize(claim, cpu_millis, limits);
-                continue;
-            }
-            let effect = output.into_effect().expect("the simulator performs every output");
-            self.trace.mix_effect(&effect);
+    /// Performs the actions of one machine's brain, in order.
+    pub(super) fn perform(&mut self, machine: usize, actions: Vec<Action>) {
+        for action in actions {
+            self.trace.mix_action(&action);
             if self.trace.print {
-                crate::trace_format::effect(&self.trace, self.now_us, &self.machines[machine].name, &effect);
+                crate::trace_format::action(&self.trace, self.now_us, &self.machines[machine].name, &action);
             }
-            match effect {
-                Effect::Send { to, message } => self.send(machine, &to, message),
-                Effect::Commit { commit, drafts, local } => self.commit(machine, commit, drafts, local),
-                Effect::Store { ops, token } => self.store(machine, ops, token),
-                Effect::SignVitals { vitals } => {
+
+            match action {
+                // Other peers.
+                Action::Send { to, message: PeerMessage::Message(message) } => self.send(machine, &to, message),
+                Action::Send { to, message } => self.send_newer(machine, &to, message),
+                Action::Links { peers } => self.wants(machine, peers.iter().map(|(peer, _)| *peer)),
+                Action::Members { peers } => self.members(machine, peers.iter().map(|(peer, _)| *peer)),
+                Action::ProbeLink { peer } => self.probe_link(machine, peer),
+                Action::Prove { id, peer, address, .. } => self.prove(machine, id, peer, address),
+
+                // The store and the key.
+                Action::Commit { commit, drafts, local } => self.commit(machine, commit, drafts, local),
+                Action::Store { ops, token } => self.store(machine, ops, token),
+                Action::SignVitals { vitals } => {
                     let owner = self.machines[machine].id;
                     let signature = self.signer.sign(&owner, &clock_report_to_sign(&owner, &vitals));
                     self.feed_soon(machine, 50, Event::VitalsSigned { counter: vitals.counter, signature });
                 }
-                Effect::Links { peers } => self.wants(machine, peers.iter().map(|(peer, _)| *peer)),
-                Effect::Members { peers } => self.members(machine, peers.iter().map(|(peer, _)| *peer)),
-                Effect::Prepare { job, spec } => self.prepare(machine, job, &spec),
-                Effect::Discard { .. } => {}
-                Effect::Start { claim, spec } => self.attach(machine, claim, spec),
-                Effect::Stop { claim, grace_ms } => {
+                Action::Retire { reason } => self.retire_identity(machine, &reason),
+
+                // Tasks.
+                Action::Prepare { job, spec } => self.prepare(machine, job, &spec),
+                Action::Discard { .. } => {}
+                Action::Start { claim, spec } => self.attach(machine, claim, spec),
+                Action::Resize { claim, cpu_millis, limits } => {
+                    self.machines[machine].executor.resize(claim, cpu_millis, limits);
+                }
+                Action::AwaitRequests { claim, .. } => {
+                    let process = self.machines[machine].process;
+                    let at_us = self.now_us + self.rng.between(1, 300_000);
+                    self.schedule(
+                        at_us,
+                        SimEvent::Tell { machine, process, input: Input::RequestsEnded(claim).into() },
+                    );
+                }
+                Action::Stop { claim, grace_ms } => {
                     if self.plant != Some(InjectedBug::IgnoreStops) {
                         self.detach(machine, claim);
                         let todo = self.machines[machine].executor.stop(claim, grace_ms);
                         self.container_todo(machine, claim, todo);
                     }
                 }
-                Effect::Acquire { claim, need } => self.acquire(machine, claim, need),
-                Effect::Release { claim } => self.release(machine, claim),
-                Effect::Rights { request } => self.send_transaction(machine, LockTransaction::Rights(request)),
-                Effect::Permits { request } => self.send_transaction(machine, LockTransaction::Permits(request)),
-                Effect::Transfer { id, transfer } => self.begin_transfer(machine, id, transfer),
-                Effect::LockTraffic { allowed } => self.machines[machine].lock_traffic = allowed,
-                Effect::Forget { claim } => self.machines[machine].executor.forget(claim),
-                Effect::Reply { request, reply } => match self.machines[machine].asked.remove(&request) {
-                    Some(Requester::Outside { ticket, change }) => {
-                        let holders = change.map(|change| self.holders(change)).unwrap_or_default();
-                        self.answers.push_back(Response { ticket, machine, reply, holders });
-                    }
-                    Some(Requester::Driver) => {}
-                    Some(requester) => self.joining_answered(machine, requester, reply),
-                    None => {
-                        let text = format!(
-                            "m{machine} responded to request {request}, which is unknown or already has a response"
-                        );
-                        self.promises.broken("brain", self.now_us / 1000, text);
-                    }
-                },
-                Effect::Report { peer, what } => {
-                    *self.counts.refused.entry(what.name()).or_default() += 1;
-                    let from = peer.and_then(|peer| self.machine_of(&peer));
-                    if from.is_none_or(|from| self.machines[from].hostile.is_none()) {
-                        self.promises.reported(self.now_us / 1000, machine, from, what);
-                    }
-                }
-                Effect::Changed { machines, .. } => self.machines[machine].cluster_changes += u64::from(machines),
-                Effect::Note { .. } => {}
-                Effect::Retire { reason } => {
-                    self.check_retirement(machine, &reason);
-                    if !self.promises.owners.is_forked(&self.machines[machine].id) {
-                        let text = format!(
-                            "m{machine} retired its identity although its disk was never rolled back: {reason}"
-                        );
-                        self.promises.broken(OWNERS, self.now_us / 1000, text);
-                    }
-                    let process = self.machines[machine].process;
-                    self.schedule(self.now_us, SimEvent::Retired { machine, process });
-                }
+                Action::Forget { claim } => self.machines[machine].executor.forget(claim),
+
+                // The lock group.
+                Action::Acquire { claim, need } => self.acquire(machine, claim, need),
+                Action::Release { claim } => self.release(machine, claim),
+                Action::Rights { request } => self.send_transaction(machine, LockTransaction::Rights(request)),
+                Action::Permits { request } => self.send_transaction(machine, LockTransaction::Permits(request)),
+                Action::LockTraffic { allowed } => self.machines[machine].lock_traffic = allowed,
+
+                // Volumes.
+                Action::Transfer { id, transfer } => self.begin_transfer(machine, id, transfer),
+                Action::Copy { volume, order } => self.order_copy(machine, volume, *order),
+
+                // Clients and operators.
+                Action::Reply { request, reply } => self.deliver_reply(machine, request, reply),
+                Action::Changed { machines, .. } => self.machines[machine].cluster_changes += u64::from(machines),
+                Action::Note { .. } => {}
+                Action::Report { peer, what } => self.count_bad_input(machine, peer, what),
             }
         }
+    }
+
+    /// Passes a reply to whoever made the request. Each request must get only one.
+    fn deliver_reply(&mut self, machine: usize, request: u64, reply: Result<Reply, RequestError>) {
+        match self.machines[machine].asked.remove(&request) {
+            Some(Requester::Outside { ticket, change }) => {
+                let holders = change.map(|change| self.holders(change)).unwrap_or_default();
+                self.answers.push_back(Response { ticket, machine, reply, holders });
+            }
+            Some(Requester::Driver) => {}
+            Some(requester) => self.joining_answered(machine, requester, reply),
+            None => {
+                let text =
+                    format!("m{machine} responded to request {request}, which is unknown or already has a response");
+                self.promises.broken("brain", self.now_us / 1000, text);
+            }
+        }
+    }
+
+    /// Counts rejected input, and passes it to the invariants unless it came from a hostile machine.
+    fn count_bad_input(&mut self, machine: usize, peer: Option<PeerId>, what: BadInput) {
+        *self.counts.refused.entry(what.name()).or_default() += 1;
+
+        let from = peer.and_then(|peer| self.machine_of(&peer));
+        if from.is_none_or(|from| self.machines[from].hostile.is_none()) {
+            self.promises.reported(self.now_us / 1000, machine, from, what);
+        }
+    }
+
+    /// Checks that a brain had cause to retire its identity, and schedules the end of its daemon.
+    fn retire_identity(&mut self, machine: usize, reason: &str) {
+        self.check_retirement(machine, reason);
+        if !self.promises.owners.is_forked(&self.machines[machine].id) {
+            let text = format!("m{machine} retired its identity although its disk was never rolled back: {reason}");
+            self.promises.broken(OWNERS, self.now_us / 1000, text);
+        }
+
+        let process = self.machines[machine].process;
+        self.schedule(self.now_us, SimEvent::Retired { machine, process });
     }
 
     /// Lists the machines whose disks hold a change, or held it until they died, whichever peer wrote it. A record that

@@ -1,6 +1,6 @@
 //! Models a disaster: the whole cluster is lost, and new machines restore an earlier backup.
 
-use rialto_protocol::Effect;
+use rialto_protocol::Action;
 use rialto_protocol::backup::{Founding, LedgerBackup};
 
 use crate::leases::LockGroup;
@@ -28,7 +28,7 @@ impl World {
         let founder = &world.machines[0];
         let mut founding = Founding::new(founder.id, founder.founding.expect("machine 0 founds"), world.wall_ms());
         founding.add_backup(backup).expect("the backup is valid");
-        world.perform(0, vec![Effect::Commit { commit: 0, drafts: founding.into_drafts(), local: Vec::new() }.into()]);
+        world.perform(0, vec![Action::Commit { commit: 0, drafts: founding.into_drafts(), local: Vec::new() }]);
         world.run_until(world.now_ms() + WRITE_MS);
         world.gather();
         world

@@ -2,10 +2,11 @@
 
 use std::fmt::{self, Write};
 
-use rialto_protocol::Effect;
+use rialto_protocol::Action;
 use rialto_protocol::base::codec::encode;
 use rialto_protocol::effect::Reply;
 use rialto_protocol::ledger::store_op::{Local, StoreOp};
+use rialto_protocol::wire::PeerMessage;
 
 /// A running hash of all events in a world. Two runs of one seed give the same hash.
 #[derive(Debug, Default)]
@@ -40,23 +41,35 @@ impl Trace {
         }
     }
 
-    /// Mixes in the kind and the whole content of an effect.
+    /// Mixes in an action. Changing what this covers changes the hash of every seed.
+    pub(crate) fn mix_action(&mut self, action: &Action) {
+        match action {
+            Action::Copy { volume, .. } => self.mix_bytes(&volume.0),
+            Action::Resize { cpu_millis, .. } => self.mix_bytes(&cpu_millis.to_le_bytes()),
+            Action::ProbeLink { .. } | Action::Prove { .. } | Action::AwaitRequests { .. } => {}
+            _ if self.covers_effects => self.mix_content(action),
+            _ => {}
+        }
+    }
+
+    /// Mixes in the kind and the whole content of an action.
     ///
     /// Messages and records are hashed in their wire encoding. Their `Debug` text is slow to produce and includes caches.
-    pub(crate) fn mix_effect(&mut self, effect: &Effect) {
-        if !self.covers_effects {
-            return;
-        }
-        match effect {
-            Effect::Send { to, message } => self.mix_part("send", &encode(&(to, message))),
-            Effect::Commit { commit, drafts, local } => {
+    fn mix_content(&mut self, action: &Action) {
+        match action {
+            Action::Send { to, message: PeerMessage::Message(message) } => {
+                self.mix_part("send", &encode(&(to, message)))
+            }
+            // `World::send_newer` mixes in the other messages.
+            Action::Send { .. } => {}
+            Action::Commit { commit, drafts, local } => {
                 self.mix_part("commit", &commit.to_le_bytes());
                 for draft in drafts {
                     self.mix_part("draft", &encode(&(draft.owner, draft.prev, &draft.records)));
                 }
                 local.iter().for_each(|local| self.mix_local(local));
             }
-            Effect::Store { ops, token } => {
+            Action::Store { ops, token } => {
                 self.mix_part("store", &encode(token));
                 for op in ops {
                     match op {
@@ -66,7 +79,7 @@ impl Trace {
                     }
                 }
             }
-            Effect::Reply { request, reply: Ok(Reply::Admitted { chain }) } => {
+            Action::Reply { request, reply: Ok(Reply::Admitted { chain }) } => {
                 self.mix_part("admitted", &encode(&(request, chain)));
             }
             other => self.mix_debug(other),
@@ -110,22 +123,22 @@ mod tests {
 
     #[test]
     fn effects_that_differ_in_content_have_different_hashes() {
-        let note = |text: &str| Effect::Note { note: Note { what: "placed", subject: "a".into(), text: text.into() } };
-        let local = |value| Effect::Store { ops: vec![StoreOp::Local(Local { key: "k".into(), value })], token: None };
+        let note = |text: &str| Action::Note { note: Note { what: "placed", subject: "a".into(), text: text.into() } };
+        let local = |value| Action::Store { ops: vec![StoreOp::Local(Local { key: "k".into(), value })], token: None };
         let effects = [
             note("one"),
             note("two"),
             local(None),
             local(Some(vec![])),
             local(Some(vec![0])),
-            Effect::Changed { apps: vec![], machines: false },
-            Effect::Changed { apps: vec![], machines: true },
-            Effect::Reply { request: 1, reply: Ok(Reply::Done) },
-            Effect::Reply { request: 2, reply: Ok(Reply::Done) },
+            Action::Changed { apps: vec![], machines: false },
+            Action::Changed { apps: vec![], machines: true },
+            Action::Reply { request: 1, reply: Ok(Reply::Done) },
+            Action::Reply { request: 2, reply: Ok(Reply::Done) },
         ];
         let hash = |effect| {
             let mut trace = Trace { covers_effects: true, ..Trace::default() };
-            trace.mix_effect(effect);
+            trace.mix_action(effect);
             trace.hash()
         };
         assert_eq!(effects.iter().map(hash).collect::<std::collections::BTreeSet<_>>().len(), effects.len());

@@ -1,8 +1,8 @@
-//! Formats events and effects as the lines that `sim --trace` prints.
+//! Formats events and actions as the lines that `sim --trace` prints.
 
 use rialto_protocol::event::Request;
-use rialto_protocol::wire::Message;
-use rialto_protocol::{Effect, Event};
+use rialto_protocol::wire::{Message, PeerMessage};
+use rialto_protocol::{Action, Event};
 
 use crate::trace::Trace;
 
@@ -22,12 +22,16 @@ pub fn event(trace: &Trace, now_us: u64, machine: &str, event: &Event) {
     trace.line(now_us, || format!("{machine:<4} {text}"));
 }
 
-/// Prints an effect that a brain emits.
-pub fn effect(trace: &Trace, now_us: u64, machine: &str, effect: &Effect) {
-    let text = match effect {
-        Effect::Send { message: Message::Heartbeat { .. } | Message::Vitals(_), .. } => return,
-        Effect::Send { to, message } => format!("-> {to} {}", word(message)),
-        Effect::Commit { commit, drafts, local } => {
+/// Prints an action that a brain emits.
+pub fn action(trace: &Trace, now_us: u64, machine: &str, action: &Action) {
+    let text = match action {
+        Action::Send { message: PeerMessage::Message(Message::Heartbeat { .. } | Message::Vitals(_)), .. } => return,
+        Action::Send { to, message: PeerMessage::Message(message) } => format!("-> {to} {}", word(message)),
+        // The other messages are printed when they arrive.
+        Action::Send { .. } => return,
+        Action::ProbeLink { .. } | Action::Prove { .. } | Action::AwaitRequests { .. } => return,
+        Action::Copy { .. } | Action::Resize { .. } => return,
+        Action::Commit { commit, drafts, local } => {
             let records: Vec<String> = drafts
                 .iter()
                 .flat_map(|draft| &draft.records)
@@ -36,13 +40,13 @@ pub fn effect(trace: &Trace, now_us: u64, machine: &str, effect: &Effect) {
             let local: Vec<&str> = local.iter().map(|one| one.key.as_str()).collect();
             format!("commit {commit}: {} {local:?}", records.join(" "))
         }
-        Effect::Store { ops, token } => format!("store {} ops, token {token:?}", ops.len()),
-        Effect::SignVitals { .. } | Effect::Changed { .. } => return,
-        Effect::Links { peers } => format!("links {:?}", peers.iter().map(|(peer, _)| *peer).collect::<Vec<_>>()),
-        Effect::Members { peers } => format!("members {:?}", peers.iter().map(|(peer, _)| *peer).collect::<Vec<_>>()),
-        Effect::Start { claim, spec } => format!("start {claim:?} {} attempt {}", spec.task, spec.attempt),
-        Effect::Prepare { job, spec } => format!("prepare {job:?} {} {}", spec.task, spec.image),
-        Effect::Note { note } => format!("note {} {}: {}", note.what, note.subject, note.text),
+        Action::Store { ops, token } => format!("store {} ops, token {token:?}", ops.len()),
+        Action::SignVitals { .. } | Action::Changed { .. } => return,
+        Action::Links { peers } => format!("links {:?}", peers.iter().map(|(peer, _)| *peer).collect::<Vec<_>>()),
+        Action::Members { peers } => format!("members {:?}", peers.iter().map(|(peer, _)| *peer).collect::<Vec<_>>()),
+        Action::Start { claim, spec } => format!("start {claim:?} {} attempt {}", spec.task, spec.attempt),
+        Action::Prepare { job, spec } => format!("prepare {job:?} {} {}", spec.task, spec.image),
+        Action::Note { note } => format!("note {} {}: {}", note.what, note.subject, note.text),
         other => format!("{other:?}"),
     };
     trace.line(now_us, || format!("{machine:<4}     {text}"));

@@ -11,7 +11,7 @@ use rialto_protocol::model::TaskSpec;
 use rialto_protocol::model::snapshots::SnapshotRecord;
 use rialto_protocol::model::volume_move::{Transfer, TransferReport};
 use rialto_protocol::model::volume_scan::VolumeScan;
-use rialto_protocol::{Event, Input};
+use rialto_protocol::{Event, Trigger};
 
 use crate::copies::BlockVolumes;
 use crate::invariants::{MOVED_DATA, ONE_WRITER, settles};
@@ -89,8 +89,8 @@ impl World {
     pub fn report_snapshots(&mut self, machine: usize, volume: VolumeId, record: SnapshotRecord) {
         let now = self.machines[machine].now(self.now_us);
         let Some(brain) = self.machines[machine].brain.as_mut() else { return };
-        let outputs = brain.step(now, Input::Snapshots { volume, record: Box::new(record) });
-        self.perform(machine, outputs);
+        let actions = brain.react(now, Trigger::Snapshots { volume, record: Box::new(record) });
+        self.perform(machine, actions);
         self.arm(machine);
     }
 
@@ -98,8 +98,8 @@ impl World {
     pub fn report_volumes(&mut self, machine: usize, scan: VolumeScan) {
         let now = self.machines[machine].now(self.now_us);
         let Some(brain) = self.machines[machine].brain.as_mut() else { return };
-        let outputs = brain.step(now, Input::Volumes(Box::new(scan)));
-        self.perform(machine, outputs);
+        let actions = brain.react(now, Trigger::Volumes(Box::new(scan)));
+        self.perform(machine, actions);
         self.arm(machine);
     }
 

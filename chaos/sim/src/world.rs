@@ -6,12 +6,12 @@ use std::sync::Arc;
 use rialto_protocol::base::ids::{ClaimId, ClusterId, MoveId, PeerId};
 use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
 use rialto_protocol::effect::{Reply, RequestError};
-use rialto_protocol::event::{ClientRequest, Input, Request};
+use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::lease::{LockRequest, LockResponse as LeaseAnswer};
 use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::model::volume_move::Transfer;
 use rialto_protocol::wire::{Message, PeerMessage};
-use rialto_protocol::{Brain, Event, FORGET_AFTER_MS};
+use rialto_protocol::{Brain, Event, FORGET_AFTER_MS, Trigger};
 
 use crate::clones::Clones;
 use crate::copies::BlockVolumes;
@@ -309,8 +309,8 @@ impl World {
         if self.trace.print {
             crate::trace_format::event(&self.trace, self.now_us, &target.name, &event);
         }
-        let outputs = brain.step(now, event.into());
-        self.perform(machine, outputs);
+        let actions = brain.react(now, event.into());
+        self.perform(machine, actions);
         self.arm(machine);
     }
 
@@ -333,9 +333,9 @@ impl World {
         let Some(brain) = target.brain.as_mut().filter(|_| !target.paused) else { return };
         target.next_request += 1;
         target.asked.insert(target.next_request, Requester::Outside { ticket, change: None });
-        let outputs = brain.step(now, Input::Request { id: target.next_request, request });
+        let actions = brain.react(now, Trigger::Request { id: target.next_request, request });
         self.trace.mix(machine as u64);
-        self.perform(machine, outputs);
+        self.perform(machine, actions);
         self.arm(machine);
     }
 
@@ -415,9 +415,9 @@ impl World {
         let now = target.now(self.now_us);
         let config = target.config(self.cluster, self.minority_hold_ms, self.forget_after_ms);
         let restored = target.disk.restore();
-        let (mut brain, outputs) = match other.and_then(|other| self.machines[other].brain.as_ref()) {
-            Some(other) => other.open_beside(config, restored.local, now),
-            None => Brain::open(config, restored, now),
+        let (mut brain, actions) = match other.and_then(|other| self.machines[other].brain.as_ref()) {
+            Some(other) => other.boot_beside(config, restored.local, now),
+            None => Brain::boot(config, restored, now),
         };
         let target = &mut self.machines[machine];
         if let Some(InjectedBug::Brain(plant)) = self.plant {
@@ -433,7 +433,7 @@ impl World {
         target.brain = Some(brain);
         let process = target.process;
         self.trace.line(self.now_us, || format!("m{machine} starts daemon run {process}"));
-        self.perform(machine, outputs);
+        self.perform(machine, actions);
         let mut description = self.machines[machine].description();
         if self.plant == Some(InjectedBug::BoastRoom) {
             description.capacity.add(&self.machines[machine].capacity.clone());

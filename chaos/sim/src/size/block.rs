@@ -12,7 +12,7 @@ use rialto_protocol::event::TaskReport;
 use rialto_protocol::ledger::record::Signature;
 use rialto_protocol::model::Health;
 use rialto_protocol::wire::{Incoming, Message, PeerMessage, encode_packed, receive};
-use rialto_protocol::{Brain, Effect, Event, Input, Now, Output};
+use rialto_protocol::{Action, Brain, Event, Input, Now, Output};
 
 use super::bytes::{MessageSizer, with_transport};
 use super::driver::Driver;
@@ -239,20 +239,15 @@ impl Block {
     }
 
     pub fn perform(&mut self, peer: u32, outputs: Vec<Output>) {
-        // This network has no kernels to probe, so heartbeat timeouts detect its failures.
-        for output in outputs.into_iter().filter(|output| !matches!(output, Output::ProbeLink { .. })) {
-            if let Output::Peer { to, message } = output {
-                self.send(peer, &to, message);
-                continue;
-            }
-            match output.into_effect().expect("the simulator performs every output") {
-                Effect::Send { to, message } => self.send(peer, &to, message.into()),
-                Effect::Commit { commit, drafts, .. } => {
+        for output in outputs {
+            match Action::from(output) {
+                Action::Send { to, message } => self.send(peer, &to, message),
+                Action::Commit { commit, drafts, .. } => {
                     let signatures = vec![Signature([0; 64]); drafts.len()];
                     self.tell(peer, COMMIT_US, Event::Committed { commit, signatures });
                 }
-                Effect::Store { token: Some(token), .. } => self.tell(peer, COMMIT_US, Event::Stored { token }),
-                Effect::SignVitals { vitals } => {
+                Action::Store { token: Some(token), .. } => self.tell(peer, COMMIT_US, Event::Stored { token }),
+                Action::SignVitals { vitals } => {
                     let signature = Signature([0; 64]);
                     let mut wait_us = SIGN_US;
                     if vitals.counter == 1 && self.vitals_every_ms > 0 {
@@ -264,13 +259,13 @@ impl Block {
                     }
                     self.tell(peer, wait_us, Event::VitalsSigned { counter: vitals.counter, signature });
                 }
-                Effect::Links { peers } => {
+                Action::Links { peers } => {
                     let others = peers.iter().filter_map(|(id, _)| self.numbers.get(id).copied());
                     let wanted = others.filter(|other| *other != peer).collect();
                     self.outgoing.wants.push((peer, wanted));
                 }
-                Effect::Prepare { job, .. } => self.tell(peer, START_US, Event::Prepared { job, result: Ok(()) }),
-                Effect::Start { claim, spec } => {
+                Action::Prepare { job, .. } => self.tell(peer, START_US, Event::Prepared { job, result: Ok(()) }),
+                Action::Start { claim, spec } => {
                     self.peer_mut(peer).live.insert(claim, spec.task.clone());
                     let report = TaskReport::Running {
                         image_digest: None,
@@ -280,27 +275,32 @@ impl Block {
                     };
                     self.tell(peer, START_US, Event::Task { claim, report });
                 }
-                Effect::Stop { claim, .. } => {
+                Action::Stop { claim, .. } => {
                     self.peer_mut(peer).live.remove(&claim);
                     let ended_at = now_at(self.now_us).wall;
                     let report = TaskReport::Exited { exit_code: 143, oom_killed: false, ended_at };
                     self.tell(peer, START_US, Event::Task { claim, report });
                 }
-                Effect::Report { what, .. } => *self.tally.reports.entry(what.name()).or_default() += 1,
-                Effect::Retire { .. } => self.outgoing.retired.push(peer as usize),
-                Effect::Store { token: None, .. }
-                | Effect::Members { .. }
-                | Effect::LockTraffic { .. }
-                | Effect::Forget { .. }
-                | Effect::Discard { .. }
-                | Effect::Reply { .. }
-                | Effect::Changed { .. }
-                | Effect::Acquire { .. }
-                | Effect::Rights { .. }
-                | Effect::Permits { .. }
-                | Effect::Transfer { .. }
-                | Effect::Release { .. }
-                | Effect::Note { .. } => {}
+                Action::Report { what, .. } => *self.tally.reports.entry(what.name()).or_default() += 1,
+                Action::Retire { .. } => self.outgoing.retired.push(peer as usize),
+                Action::Store { token: None, .. }
+                | Action::Members { .. }
+                | Action::LockTraffic { .. }
+                | Action::Forget { .. }
+                | Action::Discard { .. }
+                | Action::Reply { .. }
+                | Action::Changed { .. }
+                | Action::Acquire { .. }
+                | Action::Rights { .. }
+                | Action::Permits { .. }
+                | Action::Transfer { .. }
+                | Action::Release { .. }
+                | Action::Note { .. } => {}
+                // This network has no kernels to probe, so heartbeat timeouts detect its failures.
+                Action::ProbeLink { .. } => {}
+                Action::Prove { .. } | Action::Resize { .. } | Action::AwaitRequests { .. } | Action::Copy { .. } => {
+                    panic!("a large cluster does not simulate proofs, resizes, proxies or block volumes")
+                }
             }
         }
         let bytes: usize = self.sent_packets.iter().map(|packet| with_transport(packet.bytes)).sum();
