@@ -1,4 +1,10 @@
-//! The steward's side of an auction: chooses the machines to solicit, and decides which bids win.
+//! The steward's side of an auction: collects the responses, decides which bids win, and queues the tasks that remain.
+//!
+//! - `solicit`: chooses the machines to ask, and opens the auction.
+//! - `offers`: handles the capacity that machines offer without being asked.
+
+mod offers;
+mod solicit;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,43 +12,40 @@ use std::sync::Arc;
 use rialto_primitives::Backoff;
 
 use super::far_bids::{awaits_far_bid, awaits_needed_bid, last_round_ms, round_end_ms};
-use super::frameworks::{awaits_preferred, framework_slots};
-use super::pacing::{UNPACED_SIZE_MAX, app_size};
-use super::penalties::{awaits_data_holder, data_holders};
-use super::plan::former_of;
+use super::frameworks::awaits_preferred;
+use super::penalties::awaits_data_holder;
 use super::quota::{backoff_cap_ms, service_spec};
 use super::replicas::{awaits_every_bid, with_homes};
-use super::sidecars::fixed_machines;
-use super::sites::machines_of_best_site;
 use super::{Steward, Waiting};
-use crate::base::ids::{AppId, PeerId};
+use crate::base::ids::{AppId, BidId, PeerId};
 use crate::brain::context::Context;
 use crate::brain::env::Env;
-use crate::brain::gossip::every_ms;
 use crate::brain::journals::Journals;
-use crate::brain::rules::holds::Holds;
-use crate::brain::rules::{self, HOST_IMAGE};
-use crate::brain::volumes;
-use crate::market::auction::{
-    ASKED_MAX, Auction, BIDS_MS, Candidate, choose, cost_by, summary, wanted, wanted_for_all,
-};
+use crate::brain::rules;
+use crate::market::auction::{Auction, BIDS_MS, summary};
 use crate::market::penalties::decide_with;
-use crate::market::reasons::FilterReason;
 use crate::membership::Loss;
 use crate::model::rank::Rank;
-use crate::model::{ClaimState, Mode, Resources, ServiceSpec};
-use crate::placement::preemption::outranks;
+use crate::model::{AppSpec, ClaimState, ServiceSpec};
 use crate::placement::score::Demand;
 use crate::placement::spread::SpreadCounts;
 use crate::wire::Message;
-use crate::wire::market::{Bid, Decline, DeclineReason, Offer, Release, Slot, Solicit};
+use crate::wire::market::{Bid, Decline, Release, Slot, Solicit};
 
 /// The backoff for tasks that do not fit.
 const RETRY: Backoff = Backoff::from_ms(250, 10_000);
-/// A machine is the last choice if its clock report is older than both this and three report intervals, in ms.
-const STALE_MS: u64 = 60_000;
-/// An auction of confined work chooses among this many machines with room for each bid that it wants.
-const SAMPLED_PER_BID: usize = 4;
+
+/// By machine, its winning bid and the slots that it gets.
+type Winners = BTreeMap<PeerId, (BidId, Vec<Slot>)>;
+
+/// How an auction treats its slots. By default, each slot is placed independently of the others.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct AuctionOptions {
+    /// Whether a gang gets all of these slots or none. It has no effect on a service that is not a gang.
+    pub together: bool,
+    /// Whether the app is a single run, whose auction need not wait for every response.
+    pub single_run: bool,
+}
 
 /// An auction that has just asked these machines and will ask no others.
 pub(super) fn new_auction(
@@ -75,48 +78,26 @@ pub(super) fn new_auction(
 }
 
 impl Steward {
+    /// The ID for a new auction. The IDs count up from a random number.
     pub(super) fn next_auction(&mut self, cx: &mut Context) -> u64 {
         if self.next_auction == 0 {
             self.next_auction = cx.draw() >> 16;
         }
+
         self.next_auction += 1;
         self.next_auction
     }
 
     pub(in crate::brain) fn handle_bid(&mut self, cx: &mut Context, from: PeerId, bid: Bid) {
-        let id = bid.auction;
-        match self.auctions.get_mut(&id).filter(|auction| auction.asked.contains(&from)) {
-            Some(auction) => {
-                auction.bids.insert(from, bid);
-                auction.close_early(cx.now().ms);
-            }
-            // The bid is late, or belongs to an auction from before a restart. Release its reservation.
-            None if !self.outstanding.contains_key(&bid.bid) => {
-                cx.send(from, Message::Release(Release { auction: id, bid: bid.bid }));
-            }
-            None => {}
+        if let Some(auction) = self.auctions.get_mut(&bid.auction)
+            && auction.asked.contains(&from)
+        {
+            auction.bids.insert(from, bid);
+            auction.close_early(cx.now().ms);
+        } else if !self.outstanding.contains_key(&bid.bid) {
+            // The bid is late, or belongs to an auction from before a restart.
+            release_bid(cx, from, &bid);
         }
-    }
-
-    /// The open auction for a service, if there is one.
-    fn auction_of(&self, app: &AppId, service: &str, revision: u64) -> Option<u64> {
-        let is_it = |auction: &Auction| {
-            auction.app == *app && auction.service == service && auction.revision == revision && !auction.moves
-        };
-        self.auctions.iter().find(|(_, auction)| is_it(auction)).map(|(id, _)| *id)
-    }
-
-    /// Adds an unsolicited offer to an open auction as an ordinary bid.
-    fn add_offer_as_bid(&mut self, cx: &mut Context, id: u64, from: PeerId, bid: Bid) {
-        let Some(auction) = self.auctions.get_mut(&id) else { return };
-        if auction.bids.contains_key(&from) {
-            return cx.send(from, Message::Release(Release { auction: bid.auction, bid: bid.bid }));
-        }
-        auction.asked.insert(from);
-        auction.next.retain(|peer| *peer != from);
-        auction.declines.remove(&from);
-        auction.bids.insert(from, bid);
-        auction.close_early(cx.now().ms);
     }
 
     pub(in crate::brain) fn handle_decline(&mut self, cx: &Context, from: PeerId, decline: Decline) {
@@ -128,301 +109,207 @@ impl Steward {
         }
     }
 
-    /// Opens an auction for slots of one service.
-    pub(super) fn call_for_bids(
-        &mut self,
-        env: &mut Env,
-        (app, name, service): (&AppId, &str, &ServiceSpec),
-        mut slots: Vec<Slot>,
-        together: bool,
-        alone: bool,
-    ) {
-        if let Some(machines) = fixed_machines(env, app, name, service) {
-            return self.ask_machines(env, app, name, service, slots, &machines);
-        }
-        if service.container.mounts.has_per_replica() {
-            slots = self.ask_homes(env, app, name, service, slots);
-            if slots.is_empty() {
-                return;
-            }
-        }
-        let need = volumes::need_with_volumes(env, app, service);
-        let mix = env.state.refresh_mix();
-        let holders = env.state.index().stored_image(&app.namespace, &service.image);
-        let has_image =
-            |peer: &PeerId| service.image == HOST_IMAGE || holders.is_some_and(|(_, at)| at.contains_key(peer));
-        let has = self.tasks_by_machine(env, app, name);
-        let crowd = self.machine_order(env, (app, name, service), &has);
-        let rank = self.rank_of(env, app, name, service.priority, &slots);
-        let stale_ms = STALE_MS.max(3 * every_ms(env.peers.members().live_count()));
-        let revision = rules::revision_of_any(env, app, name, service);
-        let penalties = self.penalties(env, app, name, revision, &slots);
-        let fails_on = |peer: &PeerId| {
-            penalties.len() == slots.len() && penalties.values().all(|of| of.get(peer).is_some_and(|count| *count > 0))
-        };
-        // The ledger shows no confined work, so all stewards would ask the same emptiest machines. Such work considers
-        // only the machines that follow a random one, which also keeps its cost independent of the cluster's size.
-        let (first, mut sought) = match env.state.is_confined(app) || self.confines_claims(env, (app, name, service)) {
-            true => {
-                let first = env.cx.draw() % env.peers.members().live_count().max(1) as u64;
-                (first as usize, SAMPLED_PER_BID * wanted(slots.len() as u32, &need))
-            }
-            false => (0, usize::MAX),
-        };
-        let holds = Holds::of(env);
-        let mut candidates: Vec<Candidate> = Vec::new();
-        let mut unmet: Option<String> = None;
-        for peer in env.peers.members().live().skip(first).chain(env.peers.members().live().take(first)) {
-            let Some(machine) = env.state.index().machines.get(&peer) else { continue };
-            match rules::passed_over(env, app, &peer, machine, service, has.get(&peer).copied().unwrap_or(0)) {
-                None => {}
-                Some(FilterReason::Unfit(DeclineReason::Constraint(constraint))) => {
-                    unmet = Some(constraint);
-                    continue;
-                }
-                Some(FilterReason::Unfit(crowded @ (DeclineReason::Crowded(_) | DeclineReason::Volume { .. }))) => {
-                    unmet = Some(crowded.to_string());
-                    continue;
-                }
-                Some(FilterReason::Unfit(reason @ DeclineReason::Unsupported(_)))
-                    if volumes::declared_blocks(service).next().is_some() =>
-                {
-                    unmet = Some(reason.to_string());
-                    continue;
-                }
-                Some(_) => continue,
-            }
-            let vitals = env.state.index().vitals.get(&peer);
-            let has = has.get(&peer).copied().unwrap_or(0);
-            // The per-machine limit caps a candidate regardless of its free capacity.
-            let most = match service.placement.max_per_machine {
-                0 => slots.len() as u32,
-                most => most.saturating_sub(has).min(slots.len() as u32),
-            };
-            let used = env.state.index().used(&peer);
-            let mut with_hold = holds.withheld(env, &peer, used, (app, name, service), Some(rank));
-            with_hold.iter_mut().for_each(|held| held.add(used));
-            candidates.push(Candidate {
-                crowd: crowd.at(&peer, &machine.labels),
-                image: has_image(&peer),
-                stale: fails_on(&peer)
-                    || vitals.is_none_or(|heard| env.cx.now().ms.saturating_sub(heard.read_ms) > stale_ms),
-                ..Candidate::of(peer, &machine.capacity, with_hold.as_ref().unwrap_or(used), &need, most)
-            });
-            sought -= usize::from(candidates.last().is_some_and(|last| last.fits > 0 && !last.stale));
-            if sought == 0 {
-                break;
-            }
-        }
-        let together = service.gang && together;
-        if !candidates.is_empty()
-            && self.place_by_quota(env, (app, name, service), (&slots, together), &candidates, rank)
-        {
-            return;
-        }
-        let mut wanted = match together {
-            true => wanted_for_all(&candidates, slots.len() as u32, &need),
-            false => wanted(slots.len() as u32, &need),
-        };
-        let tries =
-            self.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(name)).map(|waiting| waiting.tries);
-        // If the machines that appear to have capacity declined, try preemption on every second attempt.
-        let tries_preemption =
-            candidates.iter().all(|candidate| candidate.fits == 0) || tries.is_some_and(|tries| tries % 2 == 1);
-        let mut asked = match tries_preemption && !together {
-            true => preemption_candidates(env, &candidates, &need, (&app.namespace, service.priority)),
-            false => Vec::new(),
-        };
-        let over_others = !asked.is_empty();
-        if asked.is_empty() {
-            let mut with_data = data_holders(env, app, name, &slots);
-            with_data.extend(slots.iter().filter_map(|slot| self.standby_of(env, app, name, &slot.slot)));
-            let is_preferred = |peer: &PeerId| {
-                with_data.contains(peer) || app.is_framework() && penalties.values().any(|of| of.contains_key(peer))
-            };
-            let mut preferred: Vec<PeerId> =
-                candidates.iter().map(|one| one.peer).filter(is_preferred).take(ASKED_MAX).collect();
-            if crowd.prefers_sites() && candidates.len() > wanted {
-                let mut near = machines_of_best_site(&candidates, (slots.len(), wanted), || env.cx.draw());
-                near.retain(|peer| !preferred.contains(peer));
-                preferred.append(&mut near);
-            }
-            let cost = cost_by(env.state.index(), &need, &mix);
-            asked = choose(candidates, wanted, cost, || env.cx.draw());
-            asked.retain(|peer| !preferred.contains(peer));
-            wanted += preferred.len();
-            asked.splice(..0, preferred);
-        }
-        if asked.is_empty() {
-            let reason = match unmet {
-                Some(constraint) => format!("no eligible machine: {constraint}"),
-                None => "no machine is accepting tasks".into(),
-            };
-            return self.mark_pending(env, (app, name), slots.len() as u32, rank, vec![reason], false);
-        }
-        let next = asked.split_off(wanted.min(asked.len()));
-        let id = self.next_auction(&mut env.cx);
-        let solicit = rules::solicit_for(env, id, app, name, service, slots.len() as u32);
-        let fell_short = self.stewarded.get(app).is_some_and(|stewarded| stewarded.waiting.contains_key(name));
-        let solicit = Arc::new(Solicit { rank, gang: together, presses: together && fell_short, ..solicit });
-        for peer in &asked {
-            env.cx.send(*peer, Message::Solicit(solicit.clone()));
-        }
-        let former = former_of(env, app, name, service, revision);
-        let auction = Auction {
-            former,
-            wanted,
-            next: next.into(),
-            alone: alone && !Demand::of(&need).wants_gpus(),
-            over_others,
-            ..new_auction(env.cx.now().ms, solicit, revision, slots, asked.into_iter().collect())
-        };
-        self.auctions.insert(id, auction);
-    }
-
     /// The queue rank of these slots. A preempted task waits from the time of its preemption and keeps credit for the
     /// time that it ran.
     pub(super) fn rank_of(&self, env: &Env, app: &AppId, service: &str, priority: i32, slots: &[Slot]) -> Rank {
         let now = env.majority_now();
         let stewarded = self.stewarded.get(app);
-        let waiting = stewarded.and_then(|stewarded| stewarded.waiting.get(service)).map(|waiting| waiting.rank);
-        let waited = stewarded.and_then(|stewarded| stewarded.waited.get(service)).copied();
-        let held = env.state.index().slots(app, service);
-        let preempted = slots.iter().filter_map(|slot| {
-            let last = held?.get(&slot.slot)?.iter().max_by_key(|entry| entry.claim.attempt)?;
-            (last.claim.state == ClaimState::Preempted).then_some(last)
-        });
-        let left = preempted.clone().filter_map(|last| last.ended_at(now));
-        let since = waiting
-            .map(|rank| rank.since)
-            .into_iter()
-            .chain(waited)
-            .chain(left)
-            .min()
-            .unwrap_or(now.wall)
-            .min(now.wall);
-        let ran = preempted.filter_map(|last| Some(last.claim.ended_at?.saturating_sub(last.claim.accepted_at)));
-        // The preempted claim may have been dropped by now.
-        let ran = ran.chain(waiting.map(|rank| rank.ran_ms));
+        let current_rank = stewarded.and_then(|stewarded| stewarded.waiting.get(service)).map(|waiting| waiting.rank);
+        let inherited_since = stewarded.and_then(|stewarded| stewarded.waited.get(service)).copied();
+
+        let claims = env.state.index().slots(app, service);
+        let latest_attempts =
+            slots.iter().filter_map(|slot| claims?.get(&slot.slot)?.iter().max_by_key(|entry| entry.claim.attempt));
+        let preempted = latest_attempts.filter(|entry| entry.claim.state == ClaimState::Preempted);
+
+        // The wait began at the earliest time that any source knows, and never in the future.
+        let current_since = current_rank.map(|rank| rank.since);
+        let preempted_at = preempted.clone().filter_map(|entry| entry.ended_at(now));
+        let since = preempted_at.chain(current_since).chain(inherited_since).fold(now.wall, u64::min);
+
+        // The preempted claim may have been dropped by now, so the credit in the current rank counts too.
+        let run_times =
+            preempted.filter_map(|entry| Some(entry.claim.ended_at?.saturating_sub(entry.claim.accepted_at)));
+        let ran_ms = run_times.chain(current_rank.map(|rank| rank.ran_ms)).max().unwrap_or(0);
+
         let is_spare = service_spec(env, app, service).is_some_and(ServiceSpec::is_spare);
-        Rank { ran_ms: ran.max().unwrap_or(0), ..Rank::of(priority, since, now.wall).in_tier(is_spare) }
+        Rank { ran_ms, ..Rank::of(priority, since, now.wall).in_tier(is_spare) }
     }
 
     /// The number of a service's tasks that each machine holds or has been awarded. Lost machines are excluded.
     pub(super) fn tasks_by_machine(&self, env: &Env, app: &AppId, service: &str) -> BTreeMap<PeerId, u32> {
-        let tally = env.state.index().tallies.of(app, service);
-        let mut has = tally.map(|tally| tally.live.clone()).unwrap_or_default();
-        let uncounted = env.state.index().slots(app, service).filter(|_| tally.is_none());
-        for entry in uncounted.into_iter().flat_map(|slots| slots.values()).flatten() {
-            if !entry.claim.state.has_ended() {
-                *has.entry(entry.owner).or_default() += 1;
+        let index = env.state.index();
+        let mut counts = match index.tallies.of(app, service) {
+            Some(tally) => tally.live.clone(),
+            None => {
+                let mut counts: BTreeMap<PeerId, u32> = BTreeMap::new();
+                let entries = index.slots(app, service).into_iter().flat_map(|slots| slots.values()).flatten();
+                for entry in entries.filter(|entry| !entry.claim.state.has_ended()) {
+                    *counts.entry(entry.owner).or_default() += 1;
+                }
+                counts
             }
+        };
+
+        for awarded in self.outstanding.values().filter(|awarded| awarded.app == *app && awarded.service == service) {
+            *counts.entry(awarded.machine).or_default() += awarded.award.slots.len() as u32;
         }
-        for out in self.outstanding.values().filter(|out| out.app == *app && out.service == service) {
-            *has.entry(out.machine).or_default() += out.award.slots.len() as u32;
-        }
+
         let loss = |machine: &PeerId, after_ms| env.peers.members().loss(env.cx.now(), machine, after_ms);
-        has.retain(|machine, _| {
+        counts.retain(|machine, _| {
             loss(machine, 0) == Loss::No || loss(machine, lost_after_ms(env, app, service, machine)) != Loss::Lost
         });
-        has
+        counts
     }
 
+    /// Handles each auction whose deadline has passed: waits longer, asks more machines, or decides it.
     pub(super) fn decide_auctions(&mut self, env: &mut Env, journals: &mut Journals) {
-        let now = env.cx.now().ms;
+        let now_ms = env.cx.now().ms;
         let due: Vec<u64> =
-            self.auctions.iter().filter(|(_, auction)| auction.deadline_ms <= now).map(|(id, _)| *id).collect();
+            self.auctions.iter().filter(|(_, auction)| auction.deadline_ms <= now_ms).map(|(id, _)| *id).collect();
+
         for id in due {
             let Some(mut auction) = self.auctions.remove(&id) else { continue };
-            let end_ms = round_end_ms(env, &auction);
-            let awaits_one = now < end_ms
-                && (self.awaits_better_site(env, &auction)
-                    || awaits_preferred(env, &auction)
-                    || awaits_every_bid(&auction)
-                    || awaits_data_holder(env, &auction));
-            if let Some(until_ms) = awaits_one.then_some(end_ms).or_else(|| awaits_far_bid(env, &auction)) {
+
+            if let Some(until_ms) = self.extended_deadline(env, &auction, now_ms) {
                 auction.deadline_ms = until_ms;
                 self.auctions.insert(id, auction);
                 continue;
             }
-            let others = auction.next_round_within(now, last_round_ms(env));
-            if others.is_empty() {
-                let Some(until_ms) = awaits_needed_bid(env, &auction) else {
-                    self.decide(env, journals, id, auction);
-                    continue;
-                };
+
+            let next_round = auction.next_round_within(now_ms, last_round_ms(env));
+            if !next_round.is_empty() {
+                for peer in next_round {
+                    env.cx.send(peer, Message::Solicit(auction.solicit.clone()));
+                }
+                self.auctions.insert(id, auction);
+            } else if let Some(until_ms) = awaits_needed_bid(env, &auction) {
                 auction.deadline_ms = until_ms;
+                self.auctions.insert(id, auction);
+            } else {
+                self.decide(env, journals, id, auction);
             }
-            for other in others {
-                env.cx.send(other, Message::Solicit(auction.solicit.clone()));
-            }
-            self.auctions.insert(id, auction);
         }
     }
 
+    /// The time until which the current round stays open for a machine whose response could change the result.
+    fn extended_deadline(&self, env: &Env, auction: &Auction, now_ms: u64) -> Option<u64> {
+        let end_ms = round_end_ms(env, auction);
+        let awaits_response = now_ms < end_ms
+            && (self.awaits_better_site(env, auction)
+                || awaits_preferred(env, auction)
+                || awaits_every_bid(auction)
+                || awaits_data_holder(env, auction));
+
+        if awaits_response { Some(end_ms) } else { awaits_far_bid(env, auction) }
+    }
+
+    /// Closes an auction: awards slots to the winners, releases the other bids, and queues the slots that remain.
     fn decide(&mut self, env: &mut Env, journals: &mut Journals, id: u64, auction: Auction) {
-        let spares_others =
-            auction.spares_others() || env.tolerates_slots(&auction.app, &auction.service, &auction.slots);
-        let counts = |bid: &Bid| bid.cost.is_none() || !spares_others;
-        let offered: u64 = auction.bids.values().filter(|bid| counts(bid)).map(|bid| u64::from(bid.count)).sum();
+        let app = &auction.app;
+        let name = auction.service.as_str();
+
+        // A bid with a cost would preempt other tasks.
+        let avoids_preemption = auction.spares_others() || env.tolerates_slots(app, name, &auction.slots);
+        let is_usable = |bid: &Bid| bid.cost.is_none() || !avoids_preemption;
+        let offered: u64 = auction.bids.values().filter(|bid| is_usable(bid)).map(|bid| u64::from(bid.count)).sum();
+
         if offered < auction.slots.len() as u64 && !auction.moves {
             self.keep_answers(&auction);
         }
         self.note_refusals(env, &auction);
         self.time_auction(env, &auction);
-        let allowed = self.awardable(env, &auction);
-        let Auction { app, service, revision, former, slots, asked, bids, declines, solicit, moves, .. } = auction;
-        let wanted = env.state.documents().get(&app).filter(|doc| !doc.deleted).map(|doc| doc.spec.clone());
-        let now = wanted.as_ref().and_then(|spec| spec.services.get(&service));
-        let is_auctioned = |now: &&ServiceSpec| rules::revision_of_any(env, &app, &service, now) == revision;
-        let spec = now.and_then(|now| former.as_deref().or(Some(now).filter(is_auctioned)));
-        let has = self.tasks_by_machine(env, &app, &service);
-        let mut awards = match spec {
-            Some(spec) => {
-                let crowd = self.machine_order(env, (&app, &service, spec), &has);
-                let penalties = self.penalties(env, &app, &service, revision, &slots);
-                decide_with(&slots[..allowed], &bids, crowd, |peer| labels(env, peer), &penalties)
-            }
-            None => BTreeMap::new(),
+
+        // The app may have changed while the auction was open. If its tasks are no longer wanted, no bid wins.
+        let document = env.state.documents().get(app).filter(|document| !document.deleted);
+        let app_spec = document.map(|document| document.spec.clone());
+        let spec = app_spec.as_deref().and_then(|app_spec| spec_to_award(env, &auction, app_spec));
+        let winners = match spec {
+            Some(spec) => self.choose_winners(env, &auction, spec, is_usable),
+            None => Winners::new(),
         };
-        awards.retain(|peer, _| counts(&bids[peer]));
-        if let Some(spec) = spec {
-            self.defer_shared_homes(env, (&app, &service, spec), (&asked, &bids), &mut awards);
-        }
-        // A gang gets all its slots or none. A partial placement would hold capacity that another gang may need.
-        if solicit.gang && awards.values().map(|(_, slots)| slots.len()).sum::<usize>() < slots.len() {
-            awards.clear();
-        }
-        for (peer, bid) in bids.iter().filter(|(peer, _)| !awards.contains_key(peer)) {
+
+        for (peer, bid) in auction.bids.iter().filter(|(peer, _)| !winners.contains_key(peer)) {
             env.cx.send(*peer, Message::Release(Release { auction: id, bid: bid.bid }));
         }
-        let given: usize = awards.values().map(|(_, slots)| slots.len()).sum();
-        self.time_scheduling(env, solicit.rank, given);
+
+        let awarded = slots_won(&winners);
+        self.time_scheduling(env, auction.solicit.rank, awarded);
         if let Some(spec) = spec {
-            for (machine, (bid, slots)) in awards {
-                self.give(env, journals, machine, id, bid, &app, &service, spec, solicit.gang, slots);
+            for (machine, (bid, slots)) in winners {
+                self.give(env, journals, machine, id, bid, app, name, spec, auction.solicit.gang, slots);
             }
         }
-        if given < slots.len() && spec.is_some() && !moves {
-            let mut reasons = summary(&declines);
-            if solicit.gang && offered > 0 {
-                reasons
-                    .insert(0, format!("only {offered} of {} tasks fit, and a gang must start together", slots.len()));
-            } else if reasons.is_empty() && bids.is_empty() {
-                reasons.push("no machine responded".into());
+
+        // A task that could not be moved still runs, so a move leaves the queue alone.
+        if !auction.moves {
+            if let Some(spec) = spec
+                && awarded < auction.slots.len()
+            {
+                self.queue_unplaced(env, &auction, spec, offered, awarded);
+            } else if let Some(stewarded) = self.stewarded.get_mut(app) {
+                stewarded.waiting.remove(name);
             }
-            let rank = self.rank_of(env, &app, &service, solicit.priority, &slots);
-            let least = if solicit.gang { slots.len() as u32 } else { 1 };
-            let hold = spec.and_then(|spec| self.quota_hold(env, (&app, &service, spec), Some(rank), least));
-            let (hold, text) = hold.unzip();
-            let reasons = text.map_or(reasons, |text| vec![text]);
-            self.mark_pending(env, (&app, &service), (slots.len() - given) as u32, rank, reasons, given > 0);
-            hold.into_iter().for_each(|hold| self.set_hold(&app, &service, hold));
-        } else if let Some(stewarded) = self.stewarded.get_mut(&app).filter(|_| !moves) {
-            stewarded.waiting.remove(&service);
         }
+
         env.dirty.touch(app.clone());
-        env.dirty.notify_app(app);
+        env.dirty.notify_app(auction.app);
+    }
+
+    /// Distributes the slots that the quota allows among the bids.
+    fn choose_winners(
+        &self,
+        env: &Env,
+        auction: &Auction,
+        spec: &ServiceSpec,
+        is_usable: impl Fn(&Bid) -> bool,
+    ) -> Winners {
+        let Auction { app, slots, asked, bids, .. } = auction;
+        let name = auction.service.as_str();
+
+        let allowed = self.awardable(env, auction);
+        let task_counts = self.tasks_by_machine(env, app, name);
+        let spread = self.machine_order(env, (app, name, spec), &task_counts);
+        let penalties = self.penalties(env, app, name, auction.revision, slots);
+        let mut winners = decide_with(&slots[..allowed], bids, spread, |peer| labels(env, peer), &penalties);
+
+        winners.retain(|peer, _| is_usable(&bids[peer]));
+        self.defer_shared_homes(env, (app, name, spec), (asked, bids), &mut winners);
+
+        // A gang gets all its slots or none. A partial placement would hold capacity that another gang may need.
+        if auction.solicit.gang && slots_won(&winners) < slots.len() {
+            winners.clear();
+        }
+        winners
+    }
+
+    /// Marks the slots that an auction did not award as pending, with the reasons that users see. The usable bids
+    /// `offered` room for that many tasks.
+    fn queue_unplaced(&mut self, env: &mut Env, auction: &Auction, spec: &ServiceSpec, offered: u64, awarded: usize) {
+        let Auction { app, slots, solicit, .. } = auction;
+        let name = auction.service.as_str();
+
+        let mut reasons = summary(&auction.declines);
+        if solicit.gang && offered > 0 {
+            reasons.insert(0, format!("only {offered} of {} tasks fit, and a gang must start together", slots.len()));
+        } else if reasons.is_empty() && auction.bids.is_empty() {
+            reasons.push("no machine responded".into());
+        }
+
+        // If a quota holds the tasks back, it is the only reason that users see.
+        let rank = self.rank_of(env, app, name, solicit.priority, slots);
+        let least = if solicit.gang { slots.len() as u32 } else { 1 };
+        let (hold, hold_reason) = self.quota_hold(env, (app, name, spec), Some(rank), least).unzip();
+        if let Some(reason) = hold_reason {
+            reasons = vec![reason];
+        }
+
+        let unplaced = (slots.len() - awarded) as u32;
+        let progressed = awarded > 0;
+        self.mark_pending(env, (app, name), unplaced, rank, reasons, progressed);
+        if let Some(hold) = hold {
+            self.set_hold(app, name, hold);
+        }
     }
 
     /// Marks tasks that fit nowhere as pending, and schedules a retry. If `progressed` is set, other tasks of the
@@ -436,106 +323,47 @@ impl Steward {
         reasons: Vec<String>,
         progressed: bool,
     ) {
-        let ms = env.cx.now().ms;
-        let chance = env.cx.draw();
+        let now_ms = env.cx.now().ms;
+        let jitter = env.cx.draw();
+
         let before = self.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(service));
-        // A service that got part of the room under its limit keeps its claim to the rest.
-        let hold = before.filter(|_| progressed).and_then(|before| before.hold);
-        let tries = before.filter(|_| !progressed).map_or(0, |before| before.tries + 1);
-        let most_ms = RETRY.delay_ms(tries).min(backoff_cap_ms(env, app, service, tries));
-        let Some(stewarded) = self.stewarded.get_mut(app) else { return };
+        let (tries, hold) = match before {
+            None => (0, None),
+            // A service that got part of the room under its limit keeps its claim to the rest.
+            Some(before) if progressed => (0, before.hold),
+            Some(before) => (before.tries + 1, None),
+        };
+
         // Add jitter. Two stewards that retry in step could block each other's capacity forever.
-        let again_ms = if progressed { ms } else { ms + most_ms / 2 + chance % (most_ms / 2 + 1) };
+        let backoff_ms = RETRY.delay_ms(tries).min(backoff_cap_ms(env, app, service, tries));
+        let again_ms = if progressed { now_ms } else { now_ms + backoff_ms / 2 + jitter % (backoff_ms / 2 + 1) };
+
+        let Some(stewarded) = self.stewarded.get_mut(app) else { return };
         stewarded.waiting.insert(service.to_string(), Waiting { count, tries, again_ms, rank, reasons, hold });
         self.timers.schedule(app, again_ms);
         self.waits(app);
     }
-
-    /// Handles a machine's offer of capacity for a pending service.
-    pub(in crate::brain) fn offered(&mut self, env: &mut Env, journals: &mut Journals, from: PeerId, offer: Offer) {
-        let Offer { app, service, revision, bid } = offer;
-        if self.outstanding.contains_key(&bid.bid) {
-            return;
-        }
-        let now = env.cx.now().ms;
-        let release = Message::Release(Release { auction: bid.auction, bid: bid.bid });
-        let spec = env.state.documents().get(&app).filter(|doc| !doc.deleted).map(|doc| doc.spec.clone());
-        let service_spec = spec.as_ref().and_then(|spec| spec.services.get(&service));
-        let stewarded = self.stewarded.get_mut(&app);
-        let waiting =
-            stewarded.filter(|stewarded| stewarded.settle_until.is_none()).and_then(|t| t.waiting.get_mut(&service));
-        let (Some(waiting), Some(spec), Some(service_spec)) = (waiting, &spec, service_spec) else {
-            return env.cx.send(from, release);
-        };
-        let rank = waiting.rank;
-        // Whatever happens to this offer, capacity is free again. A gang backs off, because the capacity may be too
-        // little and a retry solicits every machine.
-        waiting.again_ms = if service_spec.gang { waiting.soon(now) } else { now };
-        // A global service also solicits each machine separately, and so do sidecars and replicas with their own volumes.
-        let is_pinned = service_spec.mode == Mode::Global
-            || service_spec.container.mounts.has_per_replica()
-            || service_spec.sidecar_of().is_some();
-        // A machine that has just joined may not know yet that the volume exists, and would create an empty one.
-        let is_astray = volumes::astray(env, &from, service_spec.container.mounts.names(&app)).is_some();
-        if service_spec.gang || is_pinned || is_astray || service_spec.revision() != revision {
-            env.cx.send(from, release);
-        } else if let Some(id) = self.auction_of(&app, &service, revision) {
-            // An auction is open, so count the offer as a bid. Releasing it would give the capacity to lower-ranked
-            // work.
-            self.add_offer_as_bid(&mut env.cx, id, from, bid);
-        } else if app_size(env, &app) > UNPACED_SIZE_MAX {
-            // The app's next reconciliation solicits the machine.
-            env.cx.send(from, release);
-        } else {
-            let mut slots = match app.is_framework() {
-                true => framework_slots(env, journals, &app, &service),
-                false => self.plan(env, &app, spec, &service).missing,
-            };
-            // The room of a task that has just stopped belongs to its prepared replacement.
-            let is_replacing = |slot: &Slot| self.prepared_on(&app, &service, revision, &slot.slot).is_some();
-            let allowance = self.allowance(env, &app, &service, service_spec, Some(rank));
-            let most = allowance.map_or(u32::MAX, |one| if slots.iter().any(is_replacing) { 0 } else { one.copies });
-            slots.truncate(bid.count.min(most) as usize);
-            self.with_volumes(env, &app, spec, &service, &mut slots);
-            self.time_scheduling(env, rank, slots.len());
-            match slots.is_empty() {
-                true => env.cx.send(from, release),
-                false => {
-                    self.give(env, journals, from, bid.auction, bid.bid, &app, &service, service_spec, false, slots)
-                }
-            }
-        }
-        env.dirty.mark_app(app);
-    }
 }
 
-/// A random sample of the machines that the ledger shows as full, but on which preemption would free enough
-/// capacity.
-fn preemption_candidates(
-    env: &mut Env,
-    candidates: &[Candidate],
-    need: &Resources,
-    (namespace, priority): (&str, i32),
-) -> Vec<PeerId> {
-    let could = |peer: &PeerId| {
-        let mut left = env.state.index().used(peer).clone();
-        let prey = env
-            .state
-            .index()
-            .claims_of(peer)
-            .filter(|claim| !claim.state.has_ended() && outranks(namespace, priority, claim));
-        prey.for_each(|claim| left.sub(&claim.need));
-        env.state.index().machines.get(peer).is_some_and(|machine| machine.capacity.copies(&left, need, 1) > 0)
-    };
-    let full = candidates.iter().filter(|candidate| candidate.fits == 0);
-    let mut peers: Vec<PeerId> = full.map(|candidate| candidate.peer).filter(could).collect();
-    let some = peers.len().min(ASKED_MAX);
-    for at in 0..some {
-        let other = at + (env.cx.draw() % (peers.len() - at) as u64) as usize;
-        peers.swap(at, other);
+/// Tells a machine to free the capacity that it has reserved for a bid.
+fn release_bid(cx: &mut Context, machine: PeerId, bid: &Bid) {
+    cx.send(machine, Message::Release(Release { auction: bid.auction, bid: bid.bid }));
+}
+
+/// The spec that the winners of an auction run. `None` if the service was removed, or if the auction was for its
+/// current revision and that has changed.
+fn spec_to_award<'a>(env: &Env, auction: &'a Auction, app_spec: &'a AppSpec) -> Option<&'a ServiceSpec> {
+    let current = app_spec.services.get(&auction.service)?;
+    if let Some(former) = auction.former.as_deref() {
+        return Some(former);
     }
-    peers.truncate(some);
-    peers
+
+    let revision = rules::revision_of_any(env, &auction.app, &auction.service, current);
+    if revision == auction.revision { Some(current) } else { None }
+}
+
+fn slots_won(winners: &Winners) -> usize {
+    winners.values().map(|(_, slots)| slots.len()).sum()
 }
 
 pub(super) fn labels<'a>(env: &'a Env, peer: &PeerId) -> Option<&'a BTreeMap<String, String>> {
@@ -549,34 +377,39 @@ pub(super) fn spread_counts(
     app: &AppId,
     name: &str,
     spec: &ServiceSpec,
-    has: &BTreeMap<PeerId, u32>,
+    task_counts: &BTreeMap<PeerId, u32>,
 ) -> SpreadCounts {
     // Pack GPU batch work. Spreading it would leave no whole GPU for the tasks that need one.
     let packs = spec.is_batch() && spec.placement.spread.is_empty() && Demand::of(&spec.need()).wants_gpus();
-    let mut crowd = match packs {
-        true => SpreadCounts::packed(),
-        false if spec.container.mounts.has_per_replica() => {
-            let has = with_homes(env, (app, name, spec), has);
-            SpreadCounts::of_replicas(&spec.placement, &has, |peer| labels(env, peer))
-        }
-        false => SpreadCounts::of(&spec.placement, has, |peer| labels(env, peer)),
+    let mut spread = if packs {
+        SpreadCounts::packed()
+    } else if spec.container.mounts.has_per_replica() {
+        let task_counts = with_homes(env, (app, name, spec), task_counts);
+        SpreadCounts::of_replicas(&spec.placement, &task_counts, |peer| labels(env, peer))
+    } else {
+        SpreadCounts::of(&spec.placement, task_counts, |peer| labels(env, peer))
     };
+
+    // The tally saves a scan of all the service's claims.
     if env.state.index().tallies.of(app, name).is_some_and(|tally| tally.failed == 0) {
-        return crowd;
+        return spread;
     }
+
     for entry in env.state.index().slots(app, name).into_iter().flat_map(|slots| slots.values()).flatten() {
         if entry.claim.state == ClaimState::Failed {
-            crowd.shun(&entry.owner);
+            spread.shun(&entry.owner);
         }
     }
-    crowd
+    spread
 }
 
 /// How long after its machine is marked down a service's task counts as lost, in ms.
 pub(super) fn lost_after_ms(env: &Env, app: &AppId, service: &str, machine: &PeerId) -> u64 {
-    let spec = env.state.documents().get(app).and_then(|doc| doc.spec.services.get(service));
-    let is_quick = |spec: &ServiceSpec| spec.skips_lost_after() && env.peers.members().is_unreachable(machine);
-    spec.filter(|spec| !is_quick(spec)).map_or(0, |spec| env.lost_after_ms(spec, machine))
+    let document = env.state.documents().get(app);
+    let Some(spec) = document.and_then(|document| document.spec.services.get(service)) else { return 0 };
+
+    let is_lost_at_once = spec.skips_lost_after() && env.peers.members().is_unreachable(machine);
+    if is_lost_at_once { 0 } else { env.lost_after_ms(spec, machine) }
 }
 
 #[cfg(test)]

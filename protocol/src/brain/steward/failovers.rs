@@ -1,6 +1,7 @@
 //! Places tasks without delay when their block volume has a new primary, or their machine is unreachable.
 
 use super::Steward;
+use super::auctions::AuctionOptions;
 use crate::base::ids::AppId;
 use crate::brain::env::Env;
 use crate::brain::rules::revision_of;
@@ -56,7 +57,7 @@ impl Steward {
             let mut missing = self.plan(env, app, &document.spec, name).missing;
             missing.retain(|slot| failed.contains(&&slot.slot));
             if !missing.is_empty() {
-                self.call_for_bids(env, (app, name, service), missing, false, false);
+                self.call_for_bids(env, (app, name, service), missing, AuctionOptions::default());
             }
         }
     }

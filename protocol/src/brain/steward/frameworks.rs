@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::auctions::AuctionOptions;
 use super::{SLOTS_MAX, Steward, StewardedApp};
 use crate::base::codec::MESSAGE_BYTES_MAX;
 use crate::base::ids::{AppId, BidId, PeerId};
@@ -72,7 +73,8 @@ impl Steward {
                     let mut slots = framework_slots(env, journals, app, &name);
                     self.with_volumes(env, app, &spec, &name, &mut slots);
                     if !slots.is_empty() {
-                        self.call_for_bids(env, (app, &name, service), slots, true, false);
+                        let options = AuctionOptions { together: true, single_run: false };
+                        self.call_for_bids(env, (app, &name, service), slots, options);
                     }
                 }
                 _ => {}

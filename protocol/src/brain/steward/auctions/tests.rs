@@ -1,7 +1,7 @@
 //! Tests of auctions, awards and the rank of pending tasks.
 
 use super::*;
-use crate::base::ids::{BidId, ChangeId, ClaimId, TaskId};
+use crate::base::ids::{ChangeId, ClaimId, TaskId};
 use crate::base::time::Now;
 use crate::brain::context::Urgency;
 use crate::brain::steward::StewardedApp;
@@ -10,7 +10,7 @@ use crate::brain::{Brain, edits};
 use crate::ledger::Edit;
 use crate::market::auction::{AWARD_RETRY_MS, Outstanding};
 use crate::membership::{Member, State};
-use crate::model::{AppSpec, Claim, Placement, Restart};
+use crate::model::{Claim, Placement, Resources, Restart};
 use crate::placement::preemption::Cost;
 use crate::wire::market::{Award, AwardResult, NackReason};
 
@@ -139,7 +139,8 @@ fn auction_for(brain: &mut Brain, service: &ServiceSpec, tasks: u32, alone: bool
     let spec = AppSpec { services: [("web".to_string(), service.clone())].into(), single_run: false };
     edits::edit(&mut brain.env, &app("shop"), &Edit::Spec(spec), "test", ChangeId([1; 16]), Urgency::Now);
     let slots = (1..=tasks).map(|slot| Slot { slot: slot.to_string(), ..Slot::default() }).collect();
-    brain.steward.call_for_bids(&mut brain.env, (&app("shop"), "web", service), slots, service.gang, alone);
+    let options = AuctionOptions { together: service.gang, single_run: alone };
+    brain.steward.call_for_bids(&mut brain.env, (&app("shop"), "web", service), slots, options);
     brain.steward.auctions.pop_first().unwrap()
 }
 
