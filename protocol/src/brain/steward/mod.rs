@@ -1,7 +1,8 @@
 //! The steward: reconciles the apps that are assigned to this peer and places their tasks.
 //!
 //! - `reconcile`: compares an app's desired state with its claims, and acts on the difference.
-//! - `plan`: computes the plan for one service, and tracks rollouts and schedules.
+//! - `plan`: computes the plan for one service.
+//! - `service_state`: tracks rollouts and schedules between plans, and rolls failed rollouts back.
 //! - `pacing`: limits the time that reconciliation takes.
 //! - `auctions`: solicits bids and decides auctions.
 //! - `far_bids`: waits for the bids of far machines.
@@ -56,6 +57,7 @@ mod reconcile;
 mod replicas;
 mod resize;
 mod runs;
+mod service_state;
 mod sidecars;
 mod sites;
 mod sleep;
@@ -75,7 +77,7 @@ use rialto_primitives::Backoff;
 
 use self::migration::Migration;
 use self::pacing::{Lanes, Place, StopQuota};
-use self::plan::{ServiceState, inherit_service_states};
+use self::service_state::{ServiceState, inherit_service_states};
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::base::order::OrderBy;
@@ -101,9 +103,9 @@ pub(crate) use explain::PlacementAttempts;
 pub(super) use frameworks::is_new_steward;
 pub(crate) use holds::NoHold;
 pub(super) use migration::relocate;
-pub(super) use plan::{begin_schedule, service_for_rollback};
 pub(crate) use plan::{blocking_dependency, shown_slots};
 pub(crate) use resize::recommended_size;
+pub(super) use service_state::{begin_schedule, service_for_rollback};
 pub(crate) use undersized::{reason_to_stay, undersized_tasks};
 pub(crate) use unhealthy::next_unhealthy;
 
