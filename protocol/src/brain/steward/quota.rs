@@ -257,28 +257,34 @@ impl Steward {
     ) -> Preemptions {
         let mut preemptions = Preemptions::new();
         let Some(shares) = env.shares() else { return preemptions };
-        let (index, need) = (env.state.index(), spec.need());
-        let waiting = self.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(name));
-        let waited_ms = waiting.map_or(0, |waiting| env.majority_now().wall.saturating_sub(waiting.rank.since));
+        let need = spec.need();
         let replaced = replaces.filter(|old| !old.state.has_ended());
         let loses = replaced.map(|old| quota_amounts(&old.need)).unwrap_or_default();
+
         let mut pinned = Headroom::default();
         if spec.runs_once() {
+            let only_pinned = true;
             pinned = shares.pinned_headroom(shares.account(&app.namespace));
             pinned.give(&loses);
-            pinned.take(&self.in_flight(env, &app.namespace, true), 1);
+            pinned.take(&self.in_flight(env, &app.namespace, only_pinned), 1);
         }
         let mut most = pinned.copies(&quota_amounts(&need));
         if spec.is_spare() {
             // The accounts of the spare tier have no limit that the plan could check.
             most = self.allowance(env, app, name, spec, None).map_or(most, |allowance| allowance.copies);
         }
-        if most == 0 || gang && most < count {
+        if most == 0 || (gang && most < count) {
             return preemptions;
         }
+
         let holds = Holds::of(env);
-        let mut gains = self.in_flight(env, &app.namespace, false);
+        let only_pinned = false;
+        let mut gains = self.in_flight(env, &app.namespace, only_pinned);
         gains.add(&holds.amounts_before(env, app, name));
+
+        let waiting = self.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(name));
+        let rank = waiting.map(|waiting| waiting.rank);
+        let waited_ms = rank.map_or(0, |rank| env.majority_now().wall.saturating_sub(rank.since));
         let request = Request {
             namespace: &app.namespace,
             need: &need,
@@ -289,36 +295,13 @@ impl Steward {
             gains,
             loses,
         };
-        let hosts = || {
-            let apart = rules::apart_from(env, app, name, spec);
-            let is_apart = |claim: &Arc<Claim>| {
-                let task = &claim.task;
-                let is_named = apart.iter().any(|other| other.app == task.app.name && other.service == task.service);
-                is_named && task.app.namespace == app.namespace && !claim.state.has_ended()
-            };
-            let host = |(peer, most): &(PeerId, u32)| {
-                let capacity = &index.machines.get(peer)?.capacity;
-                let is_fit =
-                    capacity.lacks(&Resources::default(), &need).is_none() && !index.claims_of(peer).any(is_apart);
-                let claims = is_fit.then(|| index.claims_of(peer).map(Arc::as_ref))?;
-                let mut host = Host::new(*peer, capacity, claims, *most);
-                if spec.is_spare() {
-                    // The machines have declined, so they have no more spare capacity than their tasks hold.
-                    let free = |name| capacity.free(index.used(peer), name);
-                    let unlent = Resources::of(free(SPARE_CPU_MILLIS), free(SPARE_MEMORY_BYTES)).into_spare();
-                    host.reserve(&unlent, std::iter::empty());
-                }
-                replaced.into_iter().for_each(|old| host.release(&old.id));
-                let held = holds.withheld(env, peer, index.used(peer), (app, name, spec), waiting.map(|one| one.rank));
-                held.iter().for_each(|held| host.reserve(held, std::iter::empty()));
-                Some(host)
-            };
-            machines.iter().filter_map(host).collect()
-        };
+
+        let hosts = || preemption_hosts(env, (app, name, spec), &need, machines, replaced, &holds, rank);
         for step in rules::plan_preemption(env, &request, hosts, |_| Some(0)) {
             if preemptions.len() == ASKED_MAX && !gang && !preemptions.contains_key(&step.machine) {
                 break;
             }
+
             let (count, victims) = preemptions.entry(step.machine).or_default();
             *count += 1;
             victims.extend(step.victims.iter().map(|victim| victim.claim.id));
@@ -407,6 +390,51 @@ impl Steward {
         self.auctions.insert(id, Auction { former, over_others: true, ..auction });
         true
     }
+}
+
+/// Describes `machines` to the planner of preemptions. It leaves out those that are too small for `need`, and those
+/// that run a task from which the service must stay apart.
+fn preemption_hosts<'a>(
+    env: &'a Env,
+    (app, name, spec): (&AppId, &str, &ServiceSpec),
+    need: &Resources,
+    machines: &[(PeerId, u32)],
+    replaced: Option<&Claim>,
+    holds: &Holds<'_>,
+    rank: Option<Rank>,
+) -> Vec<Host<'a>> {
+    let index = env.state.index();
+    let apart = rules::apart_from(env, app, name, spec);
+    let is_apart = |claim: &Arc<Claim>| {
+        let task = &claim.task;
+        let is_named = apart.iter().any(|other| other.app == task.app.name && other.service == task.service);
+        is_named && task.app.namespace == app.namespace && !claim.state.has_ended()
+    };
+
+    let mut hosts = Vec::new();
+    for (peer, most) in machines {
+        let Some(machine) = index.machines.get(peer) else { continue };
+        let capacity = &machine.capacity;
+        if capacity.lacks(&Resources::default(), need).is_some() || index.claims_of(peer).any(is_apart) {
+            continue;
+        }
+
+        let mut host = Host::new(*peer, capacity, index.claims_of(peer).map(Arc::as_ref), *most);
+        if spec.is_spare() {
+            // The machines have declined, so they have no more spare capacity than their tasks hold.
+            let free = |name| capacity.free(index.used(peer), name);
+            let unlent = Resources::of(free(SPARE_CPU_MILLIS), free(SPARE_MEMORY_BYTES)).into_spare();
+            host.reserve(&unlent, std::iter::empty());
+        }
+        if let Some(old) = replaced {
+            host.release(&old.id);
+        }
+        if let Some(held) = holds.withheld(env, peer, index.used(peer), (app, name, spec), rank) {
+            host.reserve(&held, std::iter::empty());
+        }
+        hosts.push(host);
+    }
+    hosts
 }
 
 pub(super) fn service_spec<'a>(env: &'a Env, app: &AppId, name: &str) -> Option<&'a ServiceSpec> {

@@ -57,80 +57,72 @@ impl Steward {
         let (Some(waiting), Some(state)) = (stewarded.waiting.get(name), stewarded.holding.services.get(name)) else {
             return Err(NoHold::NoRoom);
         };
+
+        // Older holds keep their machines, which count against the budget for all holds.
         let is_older = |held: &Held<'_>| held.app != app && (held.record.since, held.app) < (since, app);
         let older: Vec<Held<'_>> = Holds::of(env).iter().filter(is_older).collect();
         let taken: BTreeSet<&PeerId> = older.iter().flat_map(|held| held.record.machines.keys()).collect();
-        // The oldest gang gets as many machines as it needs.
-        let budget = match spec.gang && taken.is_empty() {
-            true => usize::MAX,
-            false => machines_max(env.peers.members().live_count()).saturating_sub(taken.len()),
-        };
+        let budget = machine_budget(env, spec, taken.len());
         if budget == 0 {
             return Err(NoHold::Older);
         }
+
         let wanted = waiting.count.clamp(1, HELD_TASKS_MAX);
         let least = if spec.gang { wanted } else { 1 };
         let is_at_limit = waiting.hold == Some(Hold::Limit) && current.is_none();
         let allowed = allowed_tasks(env, service, (least, wanted), &older, is_at_limit)?;
 
-        let is_own = |peer: &PeerId| current.and_then(|record| record.machines.get(peer));
+        let held_on = |peer: &PeerId| current.and_then(|record| record.machines.get(peer));
         let mut hosts = self.hosts(env, service, wanted);
         if spec.container.mounts.has_per_replica() {
             // Only the auction knows which machines have the replicas' volumes.
             let was_asked = |peer| stewarded.answers.get(name).is_some_and(|all| all.declines.contains_key(&peer));
-            hosts.retain(|host| was_asked(host.peer) || is_own(&host.peer).is_some());
+            hosts.retain(|host| was_asked(host.peer) || held_on(&host.peer).is_some());
         }
-        let mut keep = |refusal: NoHold, stays: &dyn Fn(&Host<'_>) -> bool| {
-            hosts.retain(|host| stays(host));
-            let room: u64 = hosts.iter().map(|host| u64::from(host.room)).sum();
-            if room < u64::from(least) { Err(refusal) } else { Ok(()) }
+        require_room(&hosts, least, NoHold::NoRoom)?;
+
+        hosts.retain(|host| !state.avoided.contains_key(&host.peer));
+        require_room(&hosts, least, if state.stalls > 0 { NoHold::Stalled } else { NoHold::NoRoom })?;
+
+        let record = HoldRecord {
+            service: name.to_string(),
+            since,
+            priority: spec.priority,
+            need: spec.need(),
+            count: least,
+            machines: BTreeMap::new(),
         };
-        keep(NoHold::NoRoom, &|_| true)?;
-        keep(if state.stalls > 0 { NoHold::Stalled } else { NoHold::NoRoom }, &|host| {
-            !state.avoided.contains_key(&host.peer)
-        })?;
-        let (service, priority, need) = (name.to_string(), spec.priority, spec.need());
-        let mut record = HoldRecord { service, since, priority, need, count: least, machines: BTreeMap::new() };
         let most = match allowed {
             Allowed::Now(most) => most,
             Allowed::Later if env.cx.now().ms < state.paused_ms => return Err(NoHold::Stalled),
             Allowed::Later => return Ok(Choice { record, busy: BTreeMap::new() }),
         };
-        keep(NoHold::Older, &|host| !taken.contains(&host.peer))?;
-        keep(NoHold::NotLarge, &|host| {
-            let goes_on = current.is_some() && host.outlook.is_ready(&host.need, 1);
-            spec.gang || goes_on || is_own(&host.peer).is_some() || host.is_fragmented()
-        })?;
+
+        hosts.retain(|host| !taken.contains(&host.peer));
+        require_room(&hosts, least, NoHold::Older)?;
+
+        hosts.retain(|host| {
+            let continues_hold = current.is_some() && host.outlook.is_ready(&host.need, 1);
+            spec.gang || continues_hold || held_on(&host.peer).is_some() || host.is_fragmented()
+        });
+        require_room(&hosts, least, NoHold::NotLarge)?;
 
         hosts.order_by_cached_key(|host| {
             let wait_ms = host.outlook.free_in(&host.need, host.room.min(most), |job| job.likely_ms);
-            (Reverse(is_own(&host.peer).map(|held| held.copies)), wait_ms, host.outlook.ending.len(), host.peer)
+            (Reverse(held_on(&host.peer).map(|held| held.copies)), wait_ms, host.outlook.ending.len(), host.peer)
         });
-        let (mut busy, mut left, wall) = (BTreeMap::new(), most, env.majority_now().wall);
-        for host in hosts.iter().take(budget) {
-            let copies = host.room.min(left);
-            if copies == 0 {
-                break;
-            }
-            left -= copies;
-            // The tasks of a gang start together, and the others one by one.
-            let first = if spec.gang { copies } else { 1 };
-            let due_ms = host.outlook.free_in(&host.need, first, |job| job.due_ms);
-            let starts_at = if due_ms > 0 { wall.saturating_add(due_ms) } else { 0 };
-            record.machines.insert(host.peer, HeldMachine { copies, starts_at });
-            if !host.outlook.is_ready(&host.need, first) {
-                busy.insert(host.peer, host.outlook.ending.len());
-            }
-        }
-        record.count = most - left;
-        if record.count < least {
+        hosts.truncate(budget);
+
+        let mut choice = distribute(env, spec, record, &hosts, most);
+        if choice.record.count < least {
             return Err(NoHold::Older);
         }
-        if busy.is_empty() && current.is_none() {
+        if choice.busy.is_empty() && current.is_none() {
             return Err(NoHold::NotLarge);
         }
-        settle_starts(&mut record, spec.gang, current);
-        Ok(Choice { record, busy })
+
+        settle_starts(&mut choice.record, spec.gang, current);
+        Ok(choice)
     }
 
     /// The machines that follow holds, and that have room for up to `wanted` tasks once their jobs have ended.
@@ -160,6 +152,50 @@ impl Steward {
         };
         env.peers.members().live().filter_map(host).collect()
     }
+}
+
+/// The number of machines that a hold may have, if older holds have `taken` some.
+fn machine_budget(env: &Env, spec: &ServiceSpec, taken: usize) -> usize {
+    // The oldest gang gets as many machines as it needs.
+    if spec.gang && taken == 0 {
+        return usize::MAX;
+    }
+
+    machines_max(env.peers.members().live_count()).saturating_sub(taken)
+}
+
+/// Fails with `refusal` unless the hosts together have room for `least` tasks.
+fn require_room(hosts: &[Host<'_>], least: u32, refusal: NoHold) -> Result<(), NoHold> {
+    let room: u64 = hosts.iter().map(|host| u64::from(host.room)).sum();
+    if room < u64::from(least) { Err(refusal) } else { Ok(()) }
+}
+
+/// Fills the hosts in order with up to `most` tasks, and enters each in the record with its expected start.
+fn distribute(env: &Env, spec: &ServiceSpec, mut record: HoldRecord, hosts: &[Host<'_>], most: u32) -> Choice {
+    let wall = env.majority_now().wall;
+    let mut busy = BTreeMap::new();
+    let mut left = most;
+
+    for host in hosts {
+        let copies = host.room.min(left);
+        if copies == 0 {
+            break;
+        }
+        left -= copies;
+
+        // The tasks of a gang start together, and the others one by one.
+        let first = if spec.gang { copies } else { 1 };
+        let due_ms = host.outlook.free_in(&host.need, first, |job| job.due_ms);
+        let starts_at = if due_ms > 0 { wall.saturating_add(due_ms) } else { 0 };
+        record.machines.insert(host.peer, HeldMachine { copies, starts_at });
+
+        if !host.outlook.is_ready(&host.need, first) {
+            busy.insert(host.peer, host.outlook.ending.len());
+        }
+    }
+
+    record.count = most - left;
+    Choice { record, busy }
 }
 
 /// Gives a gang one expected start, and keeps each start from moving later. Otherwise one backfilled job could make

@@ -11,6 +11,7 @@ use crate::brain::rules::{self, HOST_IMAGE};
 use crate::brain::steward::Steward;
 use crate::brain::steward::sidecars::fixed_machines;
 use crate::brain::volumes;
+use crate::ledger::index::ClaimEntry;
 use crate::market::auction::free_share;
 use crate::market::reasons::FilterReason;
 use crate::model::app::registry_of;
@@ -41,6 +42,19 @@ enum Fit {
     ByExchange,
 }
 
+/// How well a machine suits a replacement. Less is better, and earlier fields take precedence.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Preference {
+    fit: Fit,
+    lacks_data: bool,
+    /// The service's task counts in the machine's failure domains and on the machine.
+    spread: Vec<u32>,
+    /// Whether this is a different machine than the old task's.
+    is_elsewhere: bool,
+    lacks_image: bool,
+    free_share: Reverse<u64>,
+}
+
 impl Steward {
     /// The best machine that has not rejected a preparation in this round. The order is that of an auction without the
     /// old task, except that the old task's machine wins a tie. As a last resort, the `outgoing` tasks count as ended.
@@ -50,51 +64,35 @@ impl Steward {
         app: &AppId,
         name: &str,
         service: &ServiceSpec,
-        one: &Preparation,
+        preparation: &Preparation,
         outgoing: &BTreeMap<PeerId, Vec<ClaimId>>,
     ) -> Result<Candidate, Obstacle> {
         let index = env.state.index();
-        let is_active =
-            |one: &Preparation| index.find(&one.owner, &one.replaces).is_some_and(|old| !old.claim.state.has_ended());
-        let others = || self.preparations(app, name).into_iter().flat_map(|all| all.slots.values());
-        // The tasks on each machine once all prepared replacements have happened.
-        let mut has = self.tasks_by_machine(env, app, name);
-        for other in others().filter(|other| other.target.is_some()).chain([one]).filter(|one| is_active(one)) {
-            has.entry(other.owner).and_modify(|count| *count = count.saturating_sub(1));
-        }
-        others().filter_map(|other| other.target).for_each(|target| *has.entry(target.machine).or_default() += 1);
-        let crowd = self.machine_order(env, (app, name, service), &has);
-
-        let creates_volume =
-            service.container.mounts.names(app).any(|(volume, _)| volumes::holder(env, &volume).is_none());
-        let home = rules::replica_home(env, (app, name, service), &one.slot.slot);
-        let only = match service.mode {
-            Mode::Global => rules::machine_slots(env, app, name, service).get(&one.slot.slot).copied(),
-            Mode::Replicated if service.sidecar_of().is_some() => {
-                fixed_machines(env, app, name, service).and_then(|machines| machines.get(&one.slot.slot).copied())
-            }
-            Mode::Replicated if home.is_some() => home,
-            // All tasks follow the first one to its new volume.
-            Mode::Replicated if creates_volume => others().find_map(|other| other.target).map(|target| target.machine),
-            Mode::Replicated => None,
-        };
+        let task_counts = self.tasks_after_replacements(env, app, name, preparation);
+        let spread = self.machine_order(env, (app, name, service), &task_counts);
+        let required = self.required_machine(env, (app, name, service), &preparation.slot.slot);
         let holders = index.stored_image(&app.namespace, &service.image).map(|(_, holders)| holders);
         let is_obtainable = service.image == HOST_IMAGE || holders.is_some() || registry_of(&service.image).is_some();
-        let old = index.find(&one.owner, &one.replaces).filter(|_| is_active(one));
-        let growing = others().filter(|other| other.target.is_some() && is_active(other)).count() as u32;
+
+        let old = old_task(env, preparation);
+        let placed = self.preparations_of(app, name).filter(|other| other.target.is_some());
+        let growing = placed.filter(|other| old_task(env, other).is_some()).count() as u32;
         if let Some(text) = self.replacement_hold(env, (app, name, service), old, growing) {
             return Err(Obstacle { text, is_failure: false });
         }
-        let with_data = volumes::local_data_holders(env, app, name, &one.slot.slot);
+
+        let with_data = volumes::local_data_holders(env, app, name, &preparation.slot.slot);
         // The machines that lack nothing but capacity.
         let mut full = Vec::new();
         let mut reasons: BTreeMap<String, u32> = BTreeMap::new();
         let mut ranked = Vec::new();
-        for peer in env.peers.members().live().filter(|peer| only.is_none_or(|only| only == *peer)) {
+        for peer in env.peers.members().live().filter(|peer| required.is_none_or(|required| required == *peer)) {
             let Some(machine) = index.machines.get(&peer) else { continue };
-            let count = has.get(&peer).copied().unwrap_or(0);
-            let old = old.filter(|old| old.owner == peer).map(|old| &old.claim.need);
-            let fit = match (one.rejections.get(&peer), rules::passed_over(env, app, &peer, machine, service, count)) {
+            let count = task_counts.get(&peer).copied().unwrap_or(0);
+            let old_need = old.filter(|old| old.owner == peer).map(|old| &old.claim.need);
+
+            let passed_over = rules::passed_over(env, app, &peer, machine, service, count);
+            let fit = match (preparation.rejections.get(&peer), passed_over) {
                 (Some(rejection), _) => Err(rejection.text.clone()),
                 (None, Some(FilterReason::Unfit(reason))) => Err(reason.to_string()),
                 (None, Some(_)) => Err("not available".into()),
@@ -102,45 +100,125 @@ impl Steward {
                 (None, None) if !is_obtainable && !env.state.supports(&peer, PROTOCOL_SAFETY) => {
                     Err(DeclineReason::NoImage(service.image.clone()).to_string())
                 }
-                (None, None) => fit_on(env, app, &peer, machine, service, old).or_else(|reason| {
+                (None, None) => fit_on(env, app, &peer, machine, service, old_need).or_else(|reason| {
                     full.push((peer, 1));
-                    let Some(ids) = outgoing.get(&peer) else { return Err(reason.to_string()) };
-                    let mut freed = old.cloned().unwrap_or_default();
-                    let entries = ids.iter().filter_map(|id| index.find(&peer, id));
-                    entries
-                        .filter(|entry| !entry.claim.state.has_ended())
-                        .for_each(|entry| freed.add(&entry.claim.need));
-                    let fit = fit_on(env, app, &peer, machine, service, Some(&freed));
-                    fit.map(|_| Fit::ByExchange).map_err(|_| reason.to_string())
+                    let freed = outgoing.get(&peer).map(|claims| freed_by_exchange(env, &peer, old_need, claims));
+                    let fits =
+                        freed.is_some_and(|freed| fit_on(env, app, &peer, machine, service, Some(&freed)).is_ok());
+                    if fits { Ok(Fit::ByExchange) } else { Err(reason.to_string()) }
                 }),
             };
+
             match fit {
                 Err(reason) => *reasons.entry(reason).or_default() += 1,
                 Ok(fit) => {
-                    let has_image = holders.is_some_and(|holders| holders.contains_key(&peer));
-                    let free = Reverse(free_share(&machine.capacity, index.used(&peer)));
-                    let most = service.placement.max_per_machine;
-                    let in_place = old.is_some()
-                        && (most > 0 && count + 1 >= most || fit_on(env, app, &peer, machine, service, None).is_err());
-                    let lacks_data = !with_data.contains(&peer);
-                    let rank = (fit, lacks_data, crowd.at(&peer, &machine.labels), peer != one.owner, !has_image, free);
-                    ranked.push((rank, peer, in_place));
+                    let limit = service.placement.max_per_machine;
+                    let in_place = old_need.is_some()
+                        && ((limit > 0 && count + 1 >= limit)
+                            || fit_on(env, app, &peer, machine, service, None).is_err());
+                    let preference = Preference {
+                        fit,
+                        lacks_data: !with_data.contains(&peer),
+                        spread: spread.at(&peer, &machine.labels),
+                        is_elsewhere: peer != preparation.owner,
+                        lacks_image: holders.is_none_or(|holders| !holders.contains_key(&peer)),
+                        free_share: Reverse(free_share(&machine.capacity, index.used(&peer))),
+                    };
+                    ranked.push((preference, peer, in_place));
                 }
             }
         }
-        match ranked.into_iter().min().filter(|_| one.may_ask_another()) {
-            Some(((Fit::ByExchange, ..), machine, _)) => {
-                Ok(Candidate { machine, in_place: true, after: outgoing.get(&machine).cloned().unwrap_or_default() })
+
+        if let Some((preference, machine, in_place)) = ranked.into_iter().min()
+            && preparation.may_ask_another()
+        {
+            if preference.fit == Fit::ByExchange {
+                let after = outgoing.get(&machine).cloned().unwrap_or_default();
+                return Ok(Candidate { machine, in_place: true, after });
             }
-            Some((_, machine, in_place)) => Ok(Candidate { machine, in_place, after: Vec::new() }),
-            None => {
-                let plan = self.preemptions(env, (app, name, service), (1, false), &full, old.map(|old| &*old.claim));
-                let machine = plan.into_keys().next().filter(|_| one.may_ask_another());
-                let candidate = |machine| Candidate { machine, in_place: machine == one.owner, after: Vec::new() };
-                machine.map(candidate).ok_or_else(|| obstacle(env, one, reasons))
+            return Ok(Candidate { machine, in_place, after: Vec::new() });
+        }
+
+        // The namespace's guarantee or fair share may still entitle it to preempt on a full machine.
+        let is_gang = false;
+        let plan = self.preemptions(env, (app, name, service), (1, is_gang), &full, old.map(|old| &*old.claim));
+        match plan.into_keys().next() {
+            Some(machine) if preparation.may_ask_another() => {
+                Ok(Candidate { machine, in_place: machine == preparation.owner, after: Vec::new() })
             }
+            _ => Err(obstacle(env, preparation, reasons)),
         }
     }
+
+    /// The replacements that are being prepared for a service.
+    fn preparations_of<'a>(&'a self, app: &'a AppId, name: &'a str) -> impl Iterator<Item = &'a Preparation> {
+        self.preparations(app, name).into_iter().flat_map(|preparations| preparations.slots.values())
+    }
+
+    /// The number of a service's tasks on each machine, once all prepared replacements have happened and the old task
+    /// of `preparation` has ended.
+    fn tasks_after_replacements(
+        &self,
+        env: &Env,
+        app: &AppId,
+        name: &str,
+        preparation: &Preparation,
+    ) -> BTreeMap<PeerId, u32> {
+        let mut counts = self.tasks_by_machine(env, app, name);
+
+        let placed = self.preparations_of(app, name).filter(|other| other.target.is_some());
+        for replacement in placed.chain([preparation]) {
+            if old_task(env, replacement).is_some() {
+                counts.entry(replacement.owner).and_modify(|count| *count = count.saturating_sub(1));
+            }
+        }
+
+        for target in self.preparations_of(app, name).filter_map(|other| other.target) {
+            *counts.entry(target.machine).or_default() += 1;
+        }
+        counts
+    }
+
+    /// The only machine on which the replacement in a slot may run, if there is no choice.
+    fn required_machine(
+        &self,
+        env: &Env,
+        (app, name, service): (&AppId, &str, &ServiceSpec),
+        slot: &str,
+    ) -> Option<PeerId> {
+        let creates_volume =
+            service.container.mounts.names(app).any(|(volume, _)| volumes::holder(env, &volume).is_none());
+        let home = rules::replica_home(env, (app, name, service), slot);
+
+        match service.mode {
+            Mode::Global => rules::machine_slots(env, app, name, service).get(slot).copied(),
+            Mode::Replicated if service.sidecar_of().is_some() => {
+                fixed_machines(env, app, name, service).and_then(|machines| machines.get(slot).copied())
+            }
+            Mode::Replicated if home.is_some() => home,
+            // All tasks follow the first one to its new volume.
+            Mode::Replicated if creates_volume => {
+                self.preparations_of(app, name).find_map(|other| other.target).map(|target| target.machine)
+            }
+            Mode::Replicated => None,
+        }
+    }
+}
+
+/// The claim that a preparation replaces, unless its task has ended.
+fn old_task<'a>(env: &'a Env, preparation: &Preparation) -> Option<&'a ClaimEntry> {
+    env.state.index().find(&preparation.owner, &preparation.replaces).filter(|old| !old.claim.state.has_ended())
+}
+
+/// The resources that a machine gets back when the old task and its `outgoing` tasks have ended.
+fn freed_by_exchange(env: &Env, peer: &PeerId, old_need: Option<&Resources>, outgoing: &[ClaimId]) -> Resources {
+    let mut freed = old_need.cloned().unwrap_or_default();
+    for entry in outgoing.iter().filter_map(|id| env.state.index().find(peer, id)) {
+        if !entry.claim.state.has_ended() {
+            freed.add(&entry.claim.need);
+        }
+    }
+    freed
 }
 
 /// Checks the ledger for capacity on a machine, not counting the resources `without`.
@@ -168,8 +246,8 @@ fn fit_on(
 }
 
 /// Describes an unsuccessful round by its first executor failure, or else by the most frequent reasons.
-fn obstacle(env: &Env, one: &Preparation, reasons: BTreeMap<String, u32>) -> Obstacle {
-    if let Some((peer, failure)) = one.rejections.iter().find(|(_, rejection)| rejection.is_failure) {
+fn obstacle(env: &Env, preparation: &Preparation, reasons: BTreeMap<String, u32>) -> Obstacle {
+    if let Some((peer, failure)) = preparation.rejections.iter().find(|(_, rejection)| rejection.is_failure) {
         let text = format!("{} cannot prepare the new task: {}", env.state.machine_name(peer), failure.text);
         return Obstacle { text, is_failure: true };
     }
