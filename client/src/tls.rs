@@ -3,12 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rialto_verifiers::ListedOrIssued;
+use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -45,14 +44,17 @@ impl Trust {
         let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().cloned());
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
         let standard = standard.map_err(|_| BadTrust("found no certificate in PEM format".into()))?;
+        let verifier = ListedOrIssued { standard, listed: certificates, allows_unknown_issuer: false };
+
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let config = builder
             .map_err(|error| BadTrust(error.to_string()))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier { standard, certificates }))
+            .with_custom_certificate_verifier(Arc::new(verifier))
             .with_no_client_auth();
         Ok(Self { connector: Arc::new(config).into(), server_name: None })
     }
@@ -98,57 +100,5 @@ fn explain(error: io::Error) -> io::Error {
         )) => io::Error::other("its certificate is not from a trusted root"),
         Some(rustls::Error::InvalidMessage(_)) => io::Error::other("the server does not speak TLS"),
         _ => error,
-    }
-}
-
-/// The standard verification, which also accepts a trusted self-signed certificate that is marked as an authority.
-/// `openssl req -x509` creates such certificates, and curl accepts them.
-#[derive(Debug)]
-struct Verifier {
-    standard: Arc<WebPkiServerVerifier>,
-    certificates: Vec<CertificateDer<'static>>,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        presented: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        match self.standard.verify_server_cert(presented, intermediates, name, ocsp_response, now) {
-            // The validity period is checked before the authority flag, and has its own errors.
-            Err(rustls::Error::InvalidCertificate(CertificateError::Other(_)))
-                if self.certificates.iter().any(|trusted| trusted[..] == presented[..]) =>
-            {
-                verify_server_name(&ParsedCertificate::try_from(presented)?, name)?;
-                Ok(ServerCertVerified::assertion())
-            }
-            verified => verified,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.standard.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.standard.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.standard.supported_verify_schemes()
     }
 }

@@ -6,12 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use reqwest::{Certificate, Client, redirect};
+use rialto_verifiers::ListedOrIssued;
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, RootCertStore};
 
 use super::error::root_cause;
 
@@ -81,70 +80,15 @@ fn unusable(file: &Path, cause: impl std::fmt::Display) -> String {
     format!("cannot use the CA file {}: {cause}", file.display())
 }
 
+/// Accepts a server certificate that is in the CA file, or that a certificate in the file has issued.
 fn trusting_only(file: &Path) -> Result<ClientConfig, String> {
     let listed = certificates(file)?;
     let mut roots = RootCertStore::empty();
     for certificate in &listed {
         roots.add(certificate.clone()).map_err(|error| unusable(file, error))?;
     }
-    let chains = WebPkiServerVerifier::builder(Arc::new(roots)).build().map_err(|error| unusable(file, error))?;
-    let verifier = Arc::new(ListedOrIssued { listed, chains });
+
+    let standard = WebPkiServerVerifier::builder(Arc::new(roots)).build().map_err(|error| unusable(file, error))?;
+    let verifier = Arc::new(ListedOrIssued { standard, listed, allows_unknown_issuer: true });
     Ok(ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
-}
-
-/// Accepts a server certificate that is in the CA file, or that a certificate in the file has issued.
-///
-/// `openssl req -x509` marks a self-signed certificate as a CA, and WebPKI rejects a CA as a server certificate.
-#[derive(Debug)]
-struct ListedOrIssued {
-    listed: Vec<CertificateDer<'static>>,
-    chains: Arc<WebPkiServerVerifier>,
-}
-
-impl ServerCertVerifier for ListedOrIssued {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        match self.chains.verify_server_cert(certificate, intermediates, name, ocsp, now) {
-            // WebPKI checks the validity period before the chain, and the name after it.
-            Err(error) if lacks_only_a_chain(&error) && self.listed.iter().any(|own| own[..] == certificate[..]) => {
-                rustls::client::verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
-                Ok(ServerCertVerified::assertion())
-            }
-            verified => verified,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.chains.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.chains.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
-    }
-}
-
-/// The error for a CA that is used as a server certificate is one of `Other`. The errors of that kind that precede the
-/// check of the validity period are parse errors, which [`ParsedCertificate`] reports again.
-fn lacks_only_a_chain(error: &rustls::Error) -> bool {
-    matches!(error, rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::Other(_)))
 }
