@@ -13,6 +13,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// both directions sum to less.
 pub(super) const STREAMS_MAX: usize = 3_584;
 
+/// The streams per peer that are kept for the connections that a non-voter forwards to the lock group. The daemon checks
+/// at compile time that this is the lock service's own limit.
+pub const FORWARDED_LOCK_STREAMS_MAX: usize = 576;
+
 /// A permit that counts one open stream until it is dropped.
 pub(super) type StreamPermit = OwnedSemaphorePermit;
 
@@ -57,7 +61,7 @@ impl StreamKind {
             // The streams of all namespaces, plus room for the peer's own requests.
             StreamKind::Api => 3 * 320 + 64,
             // The connections that a non-voter forwards, plus room for Raft and for the leases of tasks.
-            StreamKind::Locks => rialto_locks_service::Slot::Forwarded.total_max() + 64,
+            StreamKind::Locks => FORWARDED_LOCK_STREAMS_MAX + 64,
         }
     }
 

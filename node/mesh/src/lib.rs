@@ -72,6 +72,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use access::FORWARDED_LOCK_STREAMS_MAX;
 pub use address_cache::cached_members;
 pub use counters::{Flow, MeshCounters};
 pub use forward::{Forwarded, Forwarding};

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use rialto_locks::voters::{Candidate, PeerStatus, SETTLED_MS_MIN};
 use rialto_locks::{KeySpace, RequestError, node_id};
-use rialto_locks_service::{Group, LogError, Settings, Transport, start};
+use rialto_locks_service::{Group, LogError, Settings, Slot, Transport, start};
 use rialto_node_api::Voters;
 use rialto_node_base::background;
 use rialto_node_base::identity::random;
 use rialto_node_driver::handle::Handle;
-use rialto_node_mesh::{Mesh, PeerStream};
+use rialto_node_mesh::{FORWARDED_LOCK_STREAMS_MAX, Mesh, PeerStream};
 use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::base::ids::{ClusterId, PeerId};
 use rialto_protocol::event::Request;
@@ -30,6 +30,9 @@ use tokio_util::sync::CancellationToken;
 use super::key_spaces::{preamble, read_preamble};
 use super::lock_monitor::ClientUrls;
 use crate::peer::context::Context;
+
+// Each connection that a non-voter forwards takes one of the mesh's streams to a voter.
+const _: () = assert!(Slot::Forwarded.total_max() == FORWARDED_LOCK_STREAMS_MAX);
 
 /// Maximum number of messages queued for one peer. Excess messages are dropped and later resent.
 const QUEUE_MAX: usize = 512;
