@@ -13,7 +13,7 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
 use tracing_subscriber::registry::LookupSpan;
 
 use crate::config::{LogFormat, Settings};
@@ -36,8 +36,11 @@ pub fn start_with(settings: &Settings) {
 fn install(format: LogFormat, filter: Option<&str>) {
     let filter = filter.and_then(targets::filter).unwrap_or_else(|| EnvFilter::new(FILTER));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr).with_target(false);
+    // The fields of a span are text in both formats.
+    let log = log.fmt_fields(debug_fn(text_field).delimited(" "));
+
     match format {
-        LogFormat::Text => log.fmt_fields(debug_fn(text_field).delimited(" ")).with_ansi(stderr().is_terminal()).init(),
+        LogFormat::Text => log.with_ansi(stderr().is_terminal()).init(),
         LogFormat::Json => {
             log.event_format(Json).init();
             std::panic::set_hook(Box::new(|panic| report_fatal(LogFormat::Json, &panic.to_string())));
@@ -73,11 +76,19 @@ where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {
-    fn format_event(&self, _: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+    fn format_event(&self, context: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let metadata = event.metadata();
         let mut line =
             JsonLine::new(&metadata.level().as_str().to_ascii_lowercase(), &targets::released(metadata.target()));
         event.record(&mut line);
+
+        // A library may open spans of its own within that of a request or a worker, so take the outermost.
+        if let Some(span) = context.event_scope().and_then(|scope| scope.from_root().next()) {
+            let extensions = span.extensions();
+            let fields = extensions.get::<FormattedFields<N>>().map_or("", |fields| fields.fields.as_str());
+            line.push("span", format!("{}{{{fields}}}", span.name()));
+        }
+
         writeln!(out, "{line}")
     }
 }
@@ -138,5 +149,29 @@ impl fmt::Display for JsonLine {
         let mut write =
             |c: char| if c.is_control() { write!(out, "\\u{:04x}", u32::from(c)) } else { write!(out, "{c}") };
         format!("{{{}}}", fields.join(",")).chars().try_for_each(&mut write)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_json_line_names_its_span_and_keeps_its_own_fields() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = tracing_subscriber::fmt().with_writer(Arc::new(file.reopen().unwrap()));
+        let log = log.fmt_fields(debug_fn(text_field).delimited(" ")).event_format(Json).finish();
+        tracing::subscriber::with_default(log, || {
+            tracing::info_span!("request", id = 7, app = %"shop").in_scope(|| tracing::info!(id = 1, "inside"));
+            tracing::info!("outside");
+        });
+
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        assert_eq!(lines[0]["span"], "request{id=7 app=shop}");
+        assert!(lines[0]["message"] == "inside" && lines[0]["id"] == 1, "{text}");
+        assert!(lines[1].get("span").is_none(), "{text}");
     }
 }

@@ -112,7 +112,7 @@ use std::sync::{Arc, Mutex, Weak};
 use axum::extract::{FromRequestParts, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::{Json, Router};
 use rialto_node_backups::snapshots::Snapshots;
 use rialto_node_base::identity::Identity as PeerKey;
@@ -362,10 +362,10 @@ pub fn router(state: State) -> Router {
 /// Like [`router`], with the dependencies that [`State`] lacks.
 pub fn router_with(setup: Setup) -> Router {
     let Setup { state, token_key, snapshots, enabled, certificates, proxy } = setup;
-    let authenticator = Arc::new(Authenticator { machine: state.machine.clone(), token: state.token.clone() });
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
     let audit = audit::Audit::new(state.me, state.machine.clone(), enabled.operations.then_some(&state.here.data));
+
     let api = Arc::new_cyclic(|api: &Weak<Api>| Api {
         context: Arc::new(Context {
             handle: state.handle.clone(),
@@ -405,8 +405,8 @@ pub fn router_with(setup: Setup) -> Router {
         forecasting: Default::default(),
         last_measurement: Default::default(),
         requests: Default::default(),
-        validity: validity.clone(),
-        audit: audit.clone(),
+        validity,
+        audit,
         sign_on: Default::default(),
         pools: Default::default(),
         docker: docker::Cache::default(),
@@ -414,13 +414,29 @@ pub fn router_with(setup: Setup) -> Router {
         namespace_edits: Default::default(),
     });
     rialto_node_workers::start(&api.context, enabled);
+
+    let router = routes_with_middleware(api);
+    match token_key {
+        Some(key) => with_token_signer(router, key),
+        None => router,
+    }
+}
+
+/// Builds all routes, and wraps them in the middleware that every request passes.
+fn routes_with_middleware(api: Arc<Api>) -> Router {
+    let authenticator = Arc::new(Authenticator { machine: api.machine.clone(), token: api.token.clone() });
+    let validity = api.validity.clone();
+    let audit = api.audit.clone();
     let requests = api.requests.clone();
+
     let api = Shared::new(api, Arc::new(Caller::anonymous()));
     let (routes, mut rules) = routes::build(&api);
     let routes = docker::add_routes(dashboard::assets::add_routes(routes), &mut rules);
     let authorizer =
         Arc::new(Authorizer { rules, validity: validity.clone(), connections: api.pools.connections.clone() });
-    let router = routes
+
+    // A request passes these layers from the last to the first.
+    routes
         .method_not_allowed_fallback(wrong_method)
         .fallback(unknown_path)
         .layer(from_fn_with_state(authorizer, http::authorize::authorize))
@@ -428,11 +444,8 @@ pub fn router_with(setup: Setup) -> Router {
         .with_state(api)
         .layer(from_fn_with_state((authenticator, validity), http::auth::authenticate))
         .layer(from_fn_with_state(audit, audit::requests::record))
-        .layer(from_fn_with_state(requests, metrics::measure));
-    match token_key {
-        Some(key) => with_token_signer(router, key),
-        None => router,
-    }
+        .layer(from_fn_with_state(requests, metrics::measure))
+        .layer(from_fn(http::span::trace))
 }
 
 async fn unknown_path(request: Request) -> Problem {

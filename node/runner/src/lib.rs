@@ -3,7 +3,7 @@
 //! Runs the daemon's background work, and records how each worker is doing.
 //!
 //! [`Name`] is the table of all workers. The runner backs off after an error, restarts a worker after a panic, and ends it
-//! when `closing` is cancelled. [`statuses`] feeds `doctor` and the metrics.
+//! when `closing` is cancelled. [`statuses`] feeds `doctor` and the metrics. Each worker logs within a span that has its name.
 //!
 //! | Kind of work | Start it with |
 //! |---|---|

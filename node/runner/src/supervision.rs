@@ -12,6 +12,7 @@ use rialto_primitives::Backoff;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
+use tracing::{Instrument, Span};
 
 use crate::Name;
 use crate::status::{CURRENT, Instance};
@@ -88,6 +89,7 @@ pub fn supervise_thread(
 ) -> io::Result<thread::JoinHandle<()>> {
     let mut restarts = Restarts::new(name);
     thread::Builder::new().name(name.as_str().into()).spawn(move || {
+        let _entered = worker_span(name).entered();
         loop {
             let began = Instant::now();
             let ended = CURRENT.sync_scope(restarts.instance.clone(), || catch_unwind(AssertUnwindSafe(&mut run)));
@@ -130,7 +132,14 @@ fn spawn(name: Name, closing: CancellationToken, mut work: Box<dyn Restartable>)
             sleep(delay).await;
         }
     };
-    tokio::spawn(CURRENT.scope(instance, closing.run_until_cancelled_owned(attempts).map(drop)))
+
+    let until_closed = closing.run_until_cancelled_owned(attempts).map(drop);
+    tokio::spawn(CURRENT.scope(instance, until_closed).instrument(worker_span(name)))
+}
+
+/// The span around a worker's log lines. It has no parent, because a worker outlives whatever has started it.
+fn worker_span(name: Name) -> Span {
+    tracing::info_span!(parent: None, "worker", name = %name.as_str())
 }
 
 struct Restarts {

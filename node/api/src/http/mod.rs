@@ -4,7 +4,7 @@
 //! - `auth` authenticates requests by their transport (`principal`), the peer's API `token` or a signed token.
 //! - `validity` checks signed tokens, and `lifetime` ends the requests whose token is no longer valid.
 //! - `authorize` checks a request against its route's rule and attaches the `caller`.
-//! - `extract` reads requests.
+//! - `extract` reads requests, and `span` connects the log lines of each.
 //! - `error`, `stamp` and `ndjson` build responses.
 //! - `connection` bounds the connections of each namespace.
 //! - `forward` sends requests to other peers, and `ask_peers` queries many of them.
@@ -19,6 +19,7 @@ pub mod lifetime;
 pub mod listeners;
 pub mod ndjson;
 pub mod principal;
+pub mod span;
 pub mod stamp;
 pub mod tcp_socket;
 pub mod tls;
