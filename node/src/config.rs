@@ -217,28 +217,22 @@ pub fn command() -> clap::Command {
 impl Layer {
     fn resolve(self, environment: &Environment<'_>) -> Result<Config, ConfigError> {
         let data = absolute(self.data.unwrap_or_else(|| default_data(environment)));
-        let name = match self.name {
-            Some(name) if is_dns_label(&name) => name,
-            Some(name) => {
-                return Err(ConfigError::Invalid(format!(
-                    "name: {name:?} is not a valid machine name; use at most 63 lower-case letters, digits and \
-                         hyphens"
-                )));
-            }
-            None => label_of(&environment.host_name),
-        };
+        let name = machine_name(self.name, environment)?;
         let socket = self.socket.unwrap_or_else(|| default_socket(environment, &data));
+
         let userns_remap = self.userns_remap.and_then(|remap| remap.0);
-        if userns_remap.is_some() && self.allow.iter().any(|one| one == "privileged") {
+        if userns_remap.is_some() && self.allow.iter().any(|privilege| privilege == "privileged") {
             let message = "allow: privileged cannot be combined with userns-remap, because a privileged task needs the host's \
                  root user; allow individual privileges, or remove one of the two settings";
             return Err(ConfigError::Invalid(message.into()));
         }
+
         if self.restore.is_some() && self.join.is_some() {
             let message = "restore: a restore creates a new cluster, so it cannot be combined with join; restore on one \
                  machine and join the others to it";
             return Err(ConfigError::Invalid(message.into()));
         }
+
         let task_range = self.task_range.map_or(Some(Range::DEFAULT), |range| range.0);
         if let (Some(range), Some(overflow)) = (task_range, self.overflow_range.and_then(|range| range.0))
             && overflow.block().overlaps(range.into())
@@ -247,17 +241,9 @@ impl Layer {
                 "overflow-range: {overflow} overlaps the task range {range}; choose another range"
             )));
         }
-        let api_tls_files = match (self.api_tls_cert, self.api_tls_key) {
-            (None, None) => None,
-            (Some(certificate), Some(key)) if self.api_tls.is_some() => {
-                Some(CertificateFiles { certificate: absolute(certificate), key: absolute(key) })
-            }
-            _ => {
-                let message = "api-tls-cert and api-tls-key need each other and api-tls; set all three, or set only \
-                     api-tls to let the cluster issue the certificate";
-                return Err(ConfigError::Invalid(message.into()));
-            }
-        };
+
+        let api_tls_files = certificate_files(self.api_tls_cert, self.api_tls_key, self.api_tls.is_some())?;
+
         Ok(Config {
             name,
             listen: self.listen.unwrap_or_else(|| SocketAddr::new(machine::everywhere(), LISTEN_PORT)),
@@ -303,6 +289,36 @@ impl Layer {
             stop_other: false,
             data,
         })
+    }
+}
+
+/// Checks the configured name. Without one, it derives a name from the host's.
+fn machine_name(configured: Option<String>, environment: &Environment<'_>) -> Result<String, ConfigError> {
+    match configured {
+        Some(name) if is_dns_label(&name) => Ok(name),
+        Some(name) => Err(ConfigError::Invalid(format!(
+            "name: {name:?} is not a valid machine name; use at most 63 lower-case letters, digits and hyphens"
+        ))),
+        None => Ok(label_of(&environment.host_name)),
+    }
+}
+
+/// Returns the operator's own certificate for the API, or `None` if the cluster issues it.
+fn certificate_files(
+    certificate: Option<PathBuf>,
+    key: Option<PathBuf>,
+    has_api_tls: bool,
+) -> Result<Option<CertificateFiles>, ConfigError> {
+    match (certificate, key) {
+        (None, None) => Ok(None),
+        (Some(certificate), Some(key)) if has_api_tls => {
+            Ok(Some(CertificateFiles { certificate: absolute(certificate), key: absolute(key) }))
+        }
+        _ => {
+            let message = "api-tls-cert and api-tls-key need each other and api-tls; set all three, or set only \
+                 api-tls to let the cluster issue the certificate";
+            Err(ConfigError::Invalid(message.into()))
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 mod allocator;
 mod resident;
 
-use std::ffi::{CString, NulError};
+use std::ffi::{CString, NulError, OsStr};
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
@@ -43,85 +43,94 @@ pub(crate) fn main() -> ExitCode {
         return rialto_cli::main(VERSION);
     }
     look_for_system_programs();
+
+    // The helpers must stay single-threaded, and do not read the peer's configuration.
     let role = args.next();
-    // Dispatch these first: they must stay single-threaded and do not read the peer's configuration.
-    if role.as_ref().is_some_and(|role| role == "shim") {
-        executor::shim_main(args);
+    match role.as_deref().and_then(OsStr::to_str) {
+        Some("shim") => executor::shim_main(args),
+        Some("enter") => executor::enter_main(args),
+        Some("volume") => rialto_node_block::volume_main(args),
+        Some("export-copy") => rialto_node_block::export_main(args),
+        Some("proxy") => {
+            run_beside_shims("proxy");
+            resident::lock_code();
+            rialto_node_proxy::proxy_main(args)
+        }
+        Some("tunnel") => {
+            run_beside_shims("tunnel");
+            resident::lock_code();
+            rialto_node_tunnel::tunnel_main(args)
+        }
+        Some("foresee") => rialto_node::foresee::main(),
+        Some("supervise") => rialto_node_upgrade::supervise(args),
+        Some("generate") => generate_main(&args.next().unwrap_or_default()),
+        _ => peer_main(),
     }
-    if role.as_ref().is_some_and(|role| role == "enter") {
-        executor::enter_main(args);
+}
+
+/// Prints the manual page or the completions for a shell. The package script calls this role.
+fn generate_main(kind: &OsStr) -> ExitCode {
+    match rialto_node::config::generate(&kind.to_string_lossy(), &mut io::stdout()) {
+        Ok(()) => DONE.into(),
+        Err(error) => {
+            eprintln!("rialtod: generate: {error}");
+            FAILED.into()
+        }
     }
-    if role.as_ref().is_some_and(|role| role == "volume") {
-        rialto_node_block::volume_main(args);
-    }
-    if role.as_ref().is_some_and(|role| role == "export-copy") {
-        return rialto_node_block::export_main(args);
-    }
-    if role.as_ref().is_some_and(|role| role == "proxy") {
-        run_beside_shims("proxy");
-        resident::lock_code();
-        rialto_node_proxy::proxy_main(args);
-    }
-    if role.as_ref().is_some_and(|role| role == "tunnel") {
-        run_beside_shims("tunnel");
-        resident::lock_code();
-        rialto_node_tunnel::tunnel_main(args);
-    }
-    if role.as_ref().is_some_and(|role| role == "foresee") {
-        return rialto_node::foresee::main();
-    }
-    if role.as_ref().is_some_and(|role| role == "supervise") {
-        return rialto_node_upgrade::supervise(args);
-    }
-    // The package script calls this role.
-    if role.is_some_and(|role| role == "generate") {
-        let kind = args.next().unwrap_or_default();
-        let Err(error) = rialto_node::config::generate(&kind.to_string_lossy(), &mut io::stdout()) else {
-            return DONE.into();
-        };
-        eprintln!("rialtod: generate: {error}");
-        return FAILED.into();
-    }
+}
+
+/// Runs the roles that read the peer's configuration: the peer, a request to stop one, and a request to join a cluster.
+fn peer_main() -> ExitCode {
     let mut args: Vec<String> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
     let hidden = hide_token(&args);
     let only_joins = args.get(1).is_some_and(|role| role == "join");
     if only_joins {
         args.remove(1);
     }
+
     let variable = |name: &str| std::env::var(name).ok();
     let environment = Environment { variable: &variable, is_root: machine::is_root(), host_name: machine::host_name() };
     let settings = match Settings::read(&args, &environment) {
         Ok(settings) => settings,
-        // The library knows the version, but not the commit.
-        Err(ConfigError::Flag(error)) if error.kind() == clap::error::ErrorKind::DisplayVersion => {
-            let _ = writeln!(io::stdout(), "rialtod {VERSION}");
-            return DONE.into();
-        }
-        Err(ConfigError::Flag(error)) => {
-            let code = if error.use_stderr() { USAGE } else { DONE };
-            let _ = error.print();
-            return code.into();
-        }
-        Err(error) => {
-            eprintln!("rialtod: {error}\n\nFor more information, try 'rialtod --help'.");
-            return USAGE.into();
-        }
+        Err(error) => return report_config_error(error),
     };
     let log_format = settings.config.log_format;
     if let Some(Err(error)) = settings.config.join.as_deref().map(Invitation::parse) {
         logging::report_fatal(log_format, &format!("--join: {error}"));
         return USAGE.into();
     }
+
     logging::start_with(&settings);
     if let Err(error) = hidden {
         tracing::warn!(%error, "the --join token is visible to every user of this machine; pass it in RIALTO_JOIN instead");
     }
+
     let outcome = if only_joins { join(settings.config) } else { run(settings) };
     match outcome {
         Ok(()) => DONE.into(),
         Err(error) => {
             logging::report_fatal(log_format, &format_error(&error));
             if needs_operator(&error) { NEEDS_OPERATOR } else { FAILED }.into()
+        }
+    }
+}
+
+/// Prints an error in the settings, or the help or the version, which clap reports as errors too.
+fn report_config_error(error: ConfigError) -> ExitCode {
+    match error {
+        // The library knows the version, but not the commit.
+        ConfigError::Flag(error) if error.kind() == clap::error::ErrorKind::DisplayVersion => {
+            let _ = writeln!(io::stdout(), "rialtod {VERSION}");
+            DONE.into()
+        }
+        ConfigError::Flag(error) => {
+            let code = if error.use_stderr() { USAGE } else { DONE };
+            let _ = error.print();
+            code.into()
+        }
+        error => {
+            eprintln!("rialtod: {error}\n\nFor more information, try 'rialtod --help'.");
+            USAGE.into()
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Assembles a peer from its data directory, identity, store, brain, mesh, executor and API.
 //!
-//! [`run_with`] covers the peer's whole lifetime. `lifecycle` has the startup and shutdown steps, `adapters` connects the
-//! components to each other, and `services` has the workers, which share a `context`.
-//! `warnings` collects problems for `rialto status`.
+//! [`run_with`] covers the peer's whole lifetime, and `startup` starts its components in order. `lifecycle` has the steps
+//! of startup and shutdown, `adapters` connects the components to each other, and `services` has the workers, which share
+//! a `context`. `warnings` collects problems for `rialto status`.
 
 mod adapters;
 mod context;
 mod lifecycle;
 mod services;
+mod startup;
 mod warnings;
 
 use std::net::SocketAddr;
@@ -17,51 +18,29 @@ use std::time::Duration;
 
 use rialto_locks::node_id;
 use rialto_locks_service::LogError;
-use rialto_node_api as api;
-use rialto_node_api::{Forward, LocalInfo};
-use rialto_node_backups::snapshots::Snapshots;
-use rialto_node_base::background;
-use rialto_node_base::identity::{ClusterMembership, Identity, IdentityError};
+use rialto_node_base::identity::{ClusterMembership, IdentityError};
 use rialto_node_base::invitation::TokenError;
-use rialto_node_base::verify::verify;
 use rialto_node_block::Copies;
-use rialto_node_driver as driver;
 use rialto_node_driver::Ended;
-use rialto_node_driver::counters::Counters;
-use rialto_node_driver::events::EventLog;
-use rialto_node_driver::ports::Ports;
 use rialto_node_driver::store::{Store, StoreError};
-use rialto_node_executor::Sessions;
-use rialto_node_executor::deadlines::Deadlines;
-use rialto_node_images::PullElection;
 use rialto_node_mesh as mesh;
 use rialto_node_mesh::{Mesh, MeshError, MeshNotice};
 use rialto_node_network::Network;
 use rialto_node_proxy::client::Proxy;
-use rialto_node_runner::Name;
-use rialto_protocol::Restored;
 use rialto_protocol::base::ids::ClusterId;
-use rialto_protocol::event::Request;
 use rialto_protocol::model::place::PlaceSettings;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::config::{Config, LogFormat, ProxySettings, Settings};
+use crate::config::{Config, ProxySettings, Settings};
 use crate::signals::Signals;
 
-use adapters::containers::ContainersForApi;
-use adapters::images::{FetchByMesh, ImagesForApi};
-use adapters::inviter::Inviter;
-use adapters::logs::LogsForApi;
-use adapters::metrics::NodeMetrics;
-use adapters::network::{Dispatch, Net, Opener};
 use context::Context;
 use lifecycle::bootstrap::{LEDGER_FILE, StartMode};
 pub use lifecycle::data_dir;
 use lifecycle::data_dir::{DataDir, DataDirError};
-use lifecycle::executor::{ExecutorDeps, ExecutorSetup};
 pub use lifecycle::integrity::IntegrityError;
 use lifecycle::join::Joining;
 pub use lifecycle::join_only::join_only;
@@ -69,18 +48,9 @@ use lifecycle::listeners::Listeners;
 use lifecycle::progress::Progress;
 pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
-use lifecycle::{bootstrap, discovery, executor, integrity, join, shutdown, task_range, unmount};
-use services::addresses::Addresses;
-use services::copies::CopyService;
+use lifecycle::{bootstrap, integrity, join, shutdown, task_range, unmount};
 use services::floating::{Floating, Parting};
-use services::host_monitor::{Describe, Monitor};
-use services::image_retention::ImageRetention;
 use services::leases::LeaseManager;
-use services::locks::{Locks, VoterFinder};
-use services::secrets::{KeyKeeper, SecretManager};
-use services::tunnel::TunnelService;
-use services::volume_moves::Transfers;
-use services::{host_monitor, image_stores, task_network};
 use warnings::Warnings;
 
 /// The reason why a peer could not start or had to stop.
@@ -147,6 +117,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     let proxy = settings.proxy(data_dir.path(), crate::machine::is_root());
     let mut config = settings.config.with_detected_gpus();
     config.cdi_gpus.warnings().iter().for_each(|sentence| warnings::warn(&warnings, sentence.clone()));
+
     integrity::check_identity(&data_dir, &warnings)?;
     let mode = bootstrap::start_mode(&config, &data_dir)?;
     let ledger = tokio::select! {
@@ -163,6 +134,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         }
     };
     task_range::settle(&mut config, settings.has_task_range, data_dir.path(), &mode, &warnings).await?;
+
     let (identity, cluster) = match &mode {
         StartMode::Member { identity, membership, .. } | StartMode::Founder { identity, membership } => {
             (identity.clone(), Some(membership.cluster))
@@ -173,25 +145,15 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         mesh::Config { identity: identity.clone(), listen: config.listen, cluster, data: data_dir.path().into() };
     progress.begin("opening the port for other peers");
     let (mesh, mesh_events) = Mesh::start_with_mtu(mesh, settings.packets.mtu).await?;
-    let (membership, is_new) = match mode {
-        StartMode::Member { membership, invitation, .. } => {
-            invitation.into_iter().for_each(|invitation| join::find_inviter(&mesh, invitation));
-            (membership, false)
-        }
-        StartMode::Founder { membership, .. } => (membership, true),
-        StartMode::Joiner { invitation, .. } => {
-            progress.begin("waiting for admission to the cluster");
-            services::place::describe_joiner(&config, settings.place.encrypts_always, &mesh);
-            let joining = Joining::new(&mesh, &invitation, config.join.as_deref(), &config.bootstrap);
-            tokio::select! {
-                joined = joining.run(&data_dir, None) => (joined?, false),
-                _ = signals.next() => {
-                    mesh.shutdown().await;
-                    return Ok(());
-                }
-            }
-        }
+
+    let is_new = matches!(mode, StartMode::Founder { .. });
+    let encrypts_always = settings.place.encrypts_always;
+    let entered = enter_cluster(mode, &config, encrypts_always, &data_dir, &mesh, &progress, &mut signals).await?;
+    let Some(membership) = entered else {
+        mesh.shutdown().await;
+        return Ok(());
     };
+
     progress.begin("opening the sockets of the API and of DNS");
     let listeners = match Listeners::take(&config, &data_dir, &warnings).await {
         Ok(listeners) => listeners,
@@ -201,12 +163,14 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
             return Err(error);
         }
     };
+
     if is_new {
         // Every step that can fail has succeeded, so create the cluster. The lock group comes first, because it cannot
         // be created later.
         rialto_locks_service::bootstrap(data_dir.path(), node_id(&identity.peer().0))?;
         membership.save(data_dir.path())?;
     }
+
     let ledger = ledger.map_or_else(|| Store::open(&data_dir.file(LEDGER_FILE)), Ok)?;
     let sockets = Sockets {
         mesh,
@@ -223,9 +187,40 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     progress.begin("loading the ledger, and setting up containers and their network");
     let peer = Peer::start(config, data_dir, identity, membership, ledger, sockets).await?;
     drop(progress);
+
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
     let floating = Floating::start(&peer.cx, settings.address_command.as_deref());
     peer.run_until_stopped(signals, floating).await
+}
+
+/// Returns this peer's membership. A joiner waits for its admission, and returns `None` if a stop signal comes first.
+async fn enter_cluster(
+    mode: StartMode,
+    config: &Config,
+    encrypts_always: bool,
+    data_dir: &DataDir,
+    mesh: &Mesh,
+    progress: &Progress,
+    signals: &mut Signals,
+) -> Result<Option<ClusterMembership>, PeerError> {
+    match mode {
+        StartMode::Member { membership, invitation, .. } => {
+            if let Some(invitation) = invitation {
+                join::find_inviter(mesh, invitation);
+            }
+            Ok(Some(membership))
+        }
+        StartMode::Founder { membership, .. } => Ok(Some(membership)),
+        StartMode::Joiner { invitation, .. } => {
+            progress.begin("waiting for admission to the cluster");
+            services::place::describe_joiner(config, encrypts_always, mesh);
+            let joining = Joining::new(mesh, &invitation, config.join.as_deref(), &config.bootstrap);
+            tokio::select! {
+                joined = joining.run(data_dir, None) => joined.map(Some),
+                _ = signals.next() => Ok(None),
+            }
+        }
+    }
 }
 
 /// The network resources that are acquired before the peer starts.
@@ -273,21 +268,6 @@ impl TaskNetwork {
     }
 }
 
-/// Starts the workers that look after the containers and their data. Returns the snapshots of their volumes.
-fn start_container_workers(cx: &Context, sessions: &Sessions, copies: Option<Copies>) -> Snapshots {
-    adapters::containers::sweep_volumes(sessions, cx.handle.clone());
-    services::disk_monitor::start(cx);
-    services::cache_eviction::start(cx);
-    services::sibling_hosts::start(cx, sessions.clone());
-    services::usage_monitor::start(cx, sessions.clone());
-    if let Some(copies) = &copies {
-        services::superseded_copies::start(cx, copies.clone());
-    }
-    let snapshots = Snapshots::new(sessions.volume_stores().0, copies);
-    services::snapshots::start(cx, snapshots.clone());
-    snapshots
-}
-
 /// A running peer.
 struct Peer {
     /// Present if tasks have their own addresses.
@@ -308,218 +288,6 @@ struct Peer {
 }
 
 impl Peer {
-    async fn start(
-        config: Config,
-        data_dir: DataDir,
-        identity: Identity,
-        membership: ClusterMembership,
-        (store, restored): (Store, Restored),
-        Sockets {
-            mesh,
-            mesh_events,
-            mut listeners,
-            volume_listen,
-            proxy,
-            acme_dns,
-            place,
-            log_retention,
-            packets,
-            warnings,
-        }: Sockets,
-    ) -> Result<Self, PeerError> {
-        let me = identity.peer();
-        let brain = bootstrap::brain_config(&config, &identity, &membership)?;
-        let driver = driver::Channels::new();
-        let cx = Context {
-            me,
-            machine: config.name.clone(),
-            data: data_dir.path().into(),
-            handle: driver.handle.clone(),
-            inputs: driver.inputs.clone(),
-            events: driver.events.clone(),
-            warnings,
-            closing: CancellationToken::new(),
-        };
-        let handle = &cx.handle;
-
-        // The brain and its ports.
-        let events = EventLog::default();
-        let counters = Counters::default();
-        let turns = Arc::new(PullElection::default());
-        let fetch = Arc::new(FetchByMesh::new(me, Opener(mesh.clone(), handle.clone()), handle.clone(), turns.clone()));
-        let secrets = Arc::new(SecretManager::new(identity.clone(), handle.clone()));
-        let deadlines = Deadlines::default();
-        let etcd = listeners.etcd();
-        let deps = ExecutorDeps { deadlines: deadlines.clone(), etcd };
-        let setup = executor::start(&cx, &config, fetch.clone(), secrets.clone(), deps);
-        let (leases, leases_wanted) = LeaseManager::new();
-        let ExecutorSetup { tasks, described, images, logs, network, sessions, is_idle, reports } = setup;
-        services::log_retention::start(&cx, logs.as_ref(), log_retention);
-        images.iter().for_each(|images| images.coordinate_with(fetch.clone()));
-        let token_key = identity.clone();
-        let peers = Arc::new(Forward::new(Opener(mesh.clone(), handle.clone())));
-        let copy_service = CopyService::start(data_dir.path(), me, volume_listen, sessions.as_ref());
-        let copies = copy_service.copies.clone();
-        let transfers = Transfers::new(me, data_dir.path().into(), peers.clone(), handle.clone(), &cx.events);
-        let ports = Ports {
-            me,
-            sign: Arc::new(move |bytes| identity.sign(bytes)),
-            verify: Box::new(verify),
-            network: Box::new(Net::new(mesh.clone(), transfers, copies.clone())),
-            tasks,
-            leases: Arc::new(leases.clone()),
-            events: events.clone(),
-            counters: counters.clone(),
-        };
-        let from_mesh = driver.mesh.clone();
-        let stop = CancellationToken::new();
-        let ended = driver.start(brain, restored, store, ports, stop.clone());
-
-        // The brain must get the machine's description before any other input. Do not wait for durability: a restarted
-        // peer writes nothing until it has synchronized with another peer. A step fails only if the brain has stopped,
-        // which `run_until_stopped` reports.
-        let listen = mesh.listening().first().copied().unwrap_or(config.listen);
-        let describe =
-            Arc::new(Describe::new(&config, listen.port(), described.clone(), network.as_ref().map(Network::range)));
-        handle.tell(Request::Identify(describe.host())).await;
-        if let Some(network) = network.clone() {
-            services::overflow::start(&cx, network, config.overflow_range).await;
-        }
-        let _ = services::place::start(&cx, &config, place, &mesh, network.as_ref()).await;
-        handle.tell(Request::Describe(describe.now())).await;
-        host_monitor::report_free_space(&cx);
-        discovery::start(&cx, &config, &mesh);
-        bootstrap::log_changed_hardware(me, &config.name, handle).await;
-        cx.lasting().supervise(Name::Removal, (), |cx, ()| Box::pin(bootstrap::warn_on_removal(cx)));
-
-        // The proxy and the task network.
-        let sources = network.as_ref().map(Network::sources).unwrap_or_default();
-        let mut bound = listeners.ports();
-        bound.proxy.ports = proxy.ports;
-        let (proxy, proxy_events) = services::routes::start(&cx, proxy.settings, secrets.clone());
-        let questioner = (proxy.clone(), proxy_events.questions);
-        services::certificates::start(&cx, (secrets.clone(), peers.clone()), questioner, acme_dns);
-        let addresses = Addresses {
-            listeners: bound,
-            copies: copies.clone(),
-            volume_listen,
-            proxy: proxy.clone(),
-            sources: sources.clone(),
-        };
-        services::addresses::start(&cx, addresses);
-        listeners.identify_dns_clients(sources.clone());
-        let mut task_net = None;
-        if let Some(network) = network.clone() {
-            network.set_packet_settings(packets);
-            let tunnel = TunnelService { network: network.clone(), mesh: mesh.clone() };
-            tunnel.start(&cx, SocketAddr::new(config.listen.ip(), listen.port()), volume_listen.port()).await;
-            let kept = task_network::keep(&cx, network.clone(), listeners.ports(), etcd.map(|etcd| etcd.port()));
-            task_net = Some(TaskNetwork { network, kept, is_idle });
-        }
-
-        // The brain must know the volumes before it learns of the tasks.
-        if let Some(sessions) = sessions.clone() {
-            let _ = services::volume_scan::start(&cx, sessions).await;
-        }
-        let _ = copy_service.report_to(&cx).await;
-        executor::forward_reports(&cx, reports, logs.clone(), sessions.clone());
-
-        // The peer keeps running without a lock group replica.
-        let warn =
-            |error| warnings::warn(&cx.warnings, format!("cannot start this peer's lock group replica: {error}"));
-        let locks = Locks::start(&cx, membership.cluster, mesh.clone()).map_err(warn).ok();
-        integrity::record_start(&data_dir);
-        if let Some(locks) = &locks {
-            locks.monitor(&cx, etcd);
-            copy_service.use_locks(&cx, locks);
-        }
-        leases.start(&cx, leases_wanted, locks.clone(), deadlines);
-        let snapshots = sessions.as_ref().map(|sessions| start_container_workers(&cx, sessions, copies.clone()));
-
-        // The API, and everything else that takes requests.
-        listeners.start_tls(&cx, secrets.clone()).await;
-        let workload_sockets = sessions.as_ref().and_then(|sessions| sessions.workload_sockets());
-        let logs = LogsForApi { store: logs, described, handle: handle.clone() };
-        let retention = ImageRetention::new(handle.clone());
-        let state = api::State {
-            handle: handle.clone(),
-            me,
-            machine: config.name.clone(),
-            logs: Arc::new(logs),
-            containers: Arc::new(ContainersForApi(sessions)),
-            images: Arc::new(ImagesForApi::new(images.clone(), fetch.clone(), retention.clone())),
-            turns,
-            events: Arc::new(events),
-            secrets: secrets.clone(),
-            inviter: Arc::new(Inviter {
-                cluster: membership.cluster,
-                me,
-                describe: describe.clone(),
-                task_range: task_range::for_tokens(&config, data_dir.path()),
-            }),
-            peers,
-            here: LocalInfo { data: data_dir.path().into(), listen, dns_wanted: config.dns, dns: listeners.dns() },
-            warnings: cx.warnings.clone(),
-            network: network.clone(),
-            refused: counters.shared(),
-            metered: Arc::new(NodeMetrics(mesh.clone())),
-            locks: locks.as_ref().map(|locks| locks.group.clone()),
-            voters: Arc::new(VoterFinder(locks.clone())),
-            token: listeners.token(),
-            closing: cx.closing.clone(),
-        };
-        let router = api::router_with(
-            api::Setup::from(state)
-                .signing_tokens(token_key)
-                .with_proxy(proxy.clone())
-                .with_snapshots(snapshots)
-                .controlling_pools()
-                .running_operations(listeners.certificates())
-                .backing_up_cluster(),
-        );
-        services::traffic::start(&cx, proxy.clone(), proxy_events.needs);
-        adapters::sites::follow_gateways(&cx, mesh.clone(), copies.clone());
-        let dispatch = Dispatch { mesh_events, brain: from_mesh, router: router.clone(), locks: locks.clone() };
-        adapters::network::start(&cx, &mesh, dispatch);
-        if let Some((locks, listener)) = locks.zip(listeners.take_etcd()) {
-            // Tasks cannot reach a host-only address, so serve them at the gateway too.
-            if let Some((network, etcd)) = network.as_ref().zip(etcd).filter(|(_, etcd)| !etcd.ip().is_unspecified()) {
-                background::spawn(locks.clone().serve_tasks(network.gateway(), etcd.port(), sources.clone()));
-            }
-            background::spawn(locks.serve(listener, sources.clone()));
-        }
-        let serving = listeners.open(&cx, &router);
-        if let Some(sockets) = workload_sockets {
-            serving.spawn(api::serve_workloads(router.clone(), sockets, cx.closing.clone()));
-        }
-
-        if let Some(images) = images.clone() {
-            let keep = config.keep_images_ms.map(Duration::from_millis);
-            image_stores::start(&cx, image_stores::Store { images, fetch, retention, keep });
-        }
-        cx.start(Name::SecretKeys, move |_| KeyKeeper(secrets.clone()));
-        host_monitor::start(&cx, Monitor { describe, images, mesh: mesh.clone(), counters });
-
-        let peer = Self { task_net, cx, config, data_dir, mesh, leases, copies, proxy, serving, stop, ended };
-        peer.announce_ready(&membership).await;
-        Ok(peer)
-    }
-
-    /// Logs that the peer is ready. A founder that is still alone also prints how to add a machine.
-    async fn announce_ready(&self, membership: &ClusterMembership) {
-        let (cluster, name) = (membership.cluster, &self.config.name);
-        tracing::info!(%cluster, peer = %self.cx.me, name, listening = ?self.mesh.listening(), "ready");
-        let alone = self.cx.handle.view(|view| view.machines().len() <= 1).await;
-        if membership.founding.is_some() && alone == Some(true) {
-            let greeting = join::greeting(&self.config, cluster);
-            match self.config.log_format {
-                LogFormat::Text => println!("{greeting}"),
-                // Service managers merge both output streams into one log.
-                LogFormat::Json => tracing::info!("{greeting}"),
-            }
-        }
-    }
-
     /// Runs until a signal arrives, or the brain or the mesh stops, then shuts down.
     async fn run_until_stopped(mut self, mut signals: Signals, mut floating: Floating) -> Result<(), PeerError> {
         let stop = tokio::select! {

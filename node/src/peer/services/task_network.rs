@@ -1,7 +1,7 @@
 //! Reconciles this machine's task network with the brain's view, and serves DNS to the tasks.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +11,10 @@ use rialto_node_driver::updates::Scope;
 use rialto_node_network::{DNS_PORT, Network, Reconciler, Separation};
 use rialto_node_runner::{Failure, Name, OrClosed, failed, succeeded};
 use rialto_node_tunnel::client::Tunnel;
+use rialto_protocol::model::desired_network::{HostPort, Pair, Tenancy};
 use rialto_protocol::model::listeners::Listeners;
 use rialto_protocol::model::network::Subnet;
+use rialto_protocol::model::proxy::ProxyState;
 use rialto_protocol::view::View;
 use rialto_protocol::view::network::{AppNet, Machines};
 use tokio::sync::watch;
@@ -41,9 +43,103 @@ pub fn keep(cx: &Context, network: Network, listeners: Listeners, etcd: Option<u
     })
 }
 
+/// What one update reads from the brain's view.
+struct Reading {
+    /// Present if more than some apps may have changed.
+    cluster: Option<ClusterReading>,
+    round_trip_ms: Option<u64>,
+    serves_on_host: bool,
+    /// Only the apps that may have changed.
+    apps: BTreeMap<String, AppNet>,
+    /// The host ports of the same apps.
+    host_ports: BTreeMap<String, Vec<HostPort>>,
+}
+
+/// The part of a [`Reading`] that belongs to no app.
+struct ClusterReading {
+    machines: Machines,
+    pairs: Vec<Pair>,
+    tenancy: Option<Tenancy>,
+    proxy: ProxyState,
+    floating: Vec<Ipv4Addr>,
+}
+
+/// Reads the apps that `only` names, or everything.
+fn read_network(view: View<'_>, only: Option<&BTreeSet<String>>, is_tick: bool, has_tunnel: bool) -> Reading {
+    let cluster = match only {
+        Some(_) => None,
+        None => Some(ClusterReading {
+            machines: view.network_machines(),
+            pairs: view.pairs(),
+            tenancy: view.network_tenancy(),
+            proxy: view.own_proxy(),
+            floating: view.floating_addresses(),
+        }),
+    };
+    Reading {
+        cluster,
+        round_trip_ms: if is_tick || only.is_none() { Some(view.slowest_round_trip_ms()) } else { None },
+        serves_on_host: has_tunnel && view.has_task_on_host_network(),
+        apps: view.network_apps(only),
+        host_ports: view.network_host_ports(only),
+    }
+}
+
+/// The network that the brain wants, as the readings so far describe it.
+struct Desired {
+    apps: BTreeMap<String, AppNet>,
+    host_ports: BTreeMap<String, Vec<HostPort>>,
+    machines: Machines,
+    tenancy: Option<Tenancy>,
+    serves_on_host: bool,
+    /// The peer's own listeners and those of the proxy.
+    listeners: Listeners,
+    /// The peer's own listeners, which never change.
+    own_listeners: Listeners,
+}
+
+impl Desired {
+    fn new(listeners: Listeners) -> Self {
+        Self {
+            apps: BTreeMap::new(),
+            host_ports: BTreeMap::new(),
+            machines: Machines::default(),
+            tenancy: None,
+            serves_on_host: false,
+            own_listeners: listeners.clone(),
+            listeners,
+        }
+    }
+
+    /// Takes in a reading of `scope`, and passes the reconciler its share. Returns whether nothing has changed.
+    async fn absorb(&mut self, reading: Reading, scope: &Scope, reconciler: &mut Reconciler) -> bool {
+        reconciler.set_serves_on_host(reading.serves_on_host);
+        let mut is_same = self.serves_on_host == reading.serves_on_host;
+        self.serves_on_host = reading.serves_on_host;
+        is_same &= replace(&mut self.apps, scope, reading.apps);
+        is_same &= replace(&mut self.host_ports, scope, reading.host_ports);
+        let Some(cluster) = reading.cluster else { return is_same };
+
+        self.machines = cluster.machines;
+        self.tenancy = cluster.tenancy;
+        reconciler.set_pairs(cluster.pairs, &mut self.machines);
+        reconciler.set_floating(cluster.floating);
+
+        // The record outlasts a restart, so the rules for a running proxy stay in force.
+        let proxy = over_ipv4(cluster.proxy.listening);
+        reconciler.set_proxy(&proxy).await;
+        self.listeners.open = [self.own_listeners.open.clone(), proxy].concat();
+        false
+    }
+
+    fn separation(&self, etcd: Option<u16>) -> Option<Separation<'_>> {
+        let tenancy = self.tenancy.as_ref()?;
+        Some(Separation { tenancy, host_ports: &self.host_ports, listeners: &self.listeners, etcd })
+    }
+}
+
 /// A restart takes over the kernel's state, as a new daemon does.
-async fn follow(cx: &Context, network: &Network, mut listeners: Listeners, etcd: Option<u16>) -> Result<(), Failure> {
-    let always_open = listeners.open.clone();
+async fn follow(cx: &Context, network: &Network, listeners: Listeners, etcd: Option<u16>) -> Result<(), Failure> {
     let mut doctor_probes = network.probe_changes();
     let mut findings = network.findings().subscribe();
     let mut tunnel = network.tunnel().map_or_else(|| watch::channel(Default::default()).1, Tunnel::status);
@@ -52,92 +148,64 @@ async fn follow(cx: &Context, network: &Network, mut listeners: Listeners, etcd:
     let mut path_changes = reconciler.path_changes();
     let mut changes = cx.handle.changes();
     let mut last_count = changes.borrow_and_update().count();
-    let mut scope = Scope::Everything;
-    let mut apps: BTreeMap<String, AppNet> = BTreeMap::new();
-    let mut host_ports = BTreeMap::new();
-    let (mut machines, mut tenancy) = (Machines::default(), None);
+
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut check_is_near, mut is_tick) = (false, false);
+    let mut check_is_near = false;
+    let mut is_tick = false;
     let mut pace = Pace::full();
+
+    let mut desired = Desired::new(listeners);
+    let mut scope = Scope::Everything;
     // Whether only a change of the brain's view has followed a successful update. Most such changes leave the network alone.
     let mut is_settled = false;
-    let mut served_on_host = false;
+
     loop {
         let only = match &scope {
             Scope::Everything => None,
             Scope::Apps(names) => Some(names.clone()),
         };
         let has_tunnel = tunnel.borrow().is_wanted || tunnel.borrow().announcement.is_some();
-        let look = move |view: View<'_>| {
-            let cluster = only.is_none().then(|| {
-                (
-                    view.network_machines(),
-                    view.pairs(),
-                    view.network_tenancy(),
-                    view.own_proxy(),
-                    view.floating_addresses(),
-                )
-            });
-            let round_trip_ms = (is_tick || only.is_none()).then(|| view.slowest_round_trip_ms());
-            let serves_on_host = has_tunnel && view.has_task_on_host_network();
-            (
-                cluster,
-                round_trip_ms,
-                serves_on_host,
-                view.network_apps(only.as_ref()),
-                view.network_host_ports(only.as_ref()),
-            )
-        };
-        let (cluster, round_trip_ms, serves_on_host, changed_apps, changed_ports) = cx.watch(look).await?;
-        round_trip_ms.into_iter().for_each(|ms| network.set_round_trip_ms(ms));
-        reconciler.set_serves_on_host(serves_on_host);
+        let reading = cx.watch(move |view| read_network(view, only.as_ref(), is_tick, has_tunnel)).await?;
         is_tick = false;
-        is_settled &= replace(&mut apps, &scope, changed_apps);
-        is_settled &= replace(&mut host_ports, &scope, changed_ports);
-        is_settled &= std::mem::replace(&mut served_on_host, serves_on_host) == serves_on_host && cluster.is_none();
-        if let Some((new_machines, pairs, new_tenancy, proxy, floating)) = cluster {
-            (machines, tenancy) = (new_machines, new_tenancy);
-            reconciler.set_pairs(pairs, &mut machines);
-            reconciler.set_floating(floating);
-            // The record outlasts a restart, so the rules for a running proxy stay in force.
-            let proxy = over_ipv4(proxy.listening);
-            reconciler.set_proxy(&proxy).await;
-            listeners.open = [always_open.clone(), proxy].concat();
+
+        if let Some(round_trip_ms) = reading.round_trip_ms {
+            network.set_round_trip_ms(round_trip_ms);
         }
-        let separation = tenancy.as_ref().map(|tenancy| Separation {
-            tenancy,
-            host_ports: &host_ports,
-            listeners: &listeners,
-            etcd,
-        });
-        let applied = if is_settled { Ok(()) } else { reconciler.apply(&machines, &apps, separation).await };
-        is_settled = false;
+        is_settled &= desired.absorb(reading, &scope, &mut reconciler).await;
+
+        let separation = desired.separation(etcd);
+        let applied =
+            if is_settled { Ok(()) } else { reconciler.apply(&desired.machines, &desired.apps, separation).await };
         match &applied {
             Ok(()) => succeeded(),
             Err(error) => failed(format!("cannot configure the task network: {error}")),
         }
+
+        is_settled = false;
         tokio::select! {
-                   changed = changes.changed() => {
-        changed.or_closed()?;
-        is_settled = applied.is_ok();
+            changed = changes.changed() => {
+                changed.or_closed()?;
+                is_settled = applied.is_ok();
+            }
+            _ = ticks.tick() => {
+                check_is_near = false;
+                is_tick = true;
+                reconciler.look_again().await;
+            }
+            () = reconciler.firewall_changed(), if !check_is_near => {
+                check_is_near = true;
+                ticks.reset_after(FIREWALL_DELAY);
+            }
+            () = reconciler.needs_repair() => reconciler.device_changed(),
+            Ok(()) = probe_results.changed() => {}
+            Ok(()) = path_changes.changed() => {}
+            Ok(()) = findings.changed() => {}
+            Ok(()) = tunnel.changed() => reconciler.device_changed(),
+            Ok(()) = doctor_probes.changed() => {}
+            () = sleep(RETRY_INTERVAL), if applied.is_err() => {}
         }
-                   _ = ticks.tick() => {
-                       (check_is_near, is_tick) = (false, true);
-                       reconciler.look_again().await;
-                   }
-                   () = reconciler.firewall_changed(), if !check_is_near => {
-                       check_is_near = true;
-                       ticks.reset_after(FIREWALL_DELAY);
-                   }
-                   () = reconciler.needs_repair() => reconciler.device_changed(),
-                   Ok(()) = probe_results.changed() => {}
-                   Ok(()) = path_changes.changed() => {}
-                   Ok(()) = findings.changed() => {}
-                   Ok(()) = tunnel.changed() => reconciler.device_changed(),
-                   Ok(()) = doctor_probes.changed() => {}
-                   () = sleep(RETRY_INTERVAL), if applied.is_err() => {}
-               }
+
         if let Some(turn) = pace.next_turn(Instant::now()) {
             sleep_until(turn).await;
         }
