@@ -60,6 +60,19 @@ pub struct Routes {
     pub mtus: PathMtu,
 }
 
+/// What one update has decided so far.
+#[derive(Default)]
+struct Draft {
+    routes: BTreeSet<Route>,
+    /// How packets travel to each subnet.
+    ways: BTreeMap<Subnet, Way>,
+    /// The next value of [`Routes::chosen`].
+    chosen: BTreeMap<Subnet, Path>,
+    /// The next value of [`Routes::sealed`].
+    sealed: BTreeSet<Subnet>,
+    faults: RoutingFaults,
+}
+
 impl Routes {
     /// Call it within a Tokio runtime.
     pub fn new(network: Network) -> Self {
@@ -91,86 +104,37 @@ impl Routes {
 
     /// Installs the routes. An unreachable machine does not block the others.
     pub async fn update(&mut self, wanted: &Wanted, tables: &Tables) -> io::Result<()> {
-        let (inner, Wanted { range, subnet, others, pairs, .. }) = (self.network.0.clone(), wanted);
+        let inner = self.network.0.clone();
+        let Wanted { range, others, pairs, .. } = wanted;
+
         // This holds even if a step below fails.
         self.sealed
             .extend(pairs.values().filter(|pair| pair.mode == PairMode::Encrypted).filter_map(|pair| pair.subnet));
+
         let addresses = inner.netlink.addresses().await?;
         let is_outside = |own: &&Address| !matches!(own.ip, IpAddr::V4(ip) if range.contains(ip));
         self.own = addresses.iter().filter(is_outside).copied().collect();
         // The kernel cannot send from an address that the machine no longer has.
         self.vxlan = self.vxlan.filter(|(_, local)| self.own.iter().any(|own| own.ip == *local));
+
         let is_first = self.installed.is_none();
         if is_first {
-            let left = self.network.left_routes().await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "cannot list the routes of the previous run; leaving them in place");
-                BTreeSet::new()
-            });
-            self.fallback.adopt(&left);
-            self.installed = Some(left);
+            self.adopt_left_routes().await;
         }
-        let needs_tap =
-            others.iter().any(|machine| pairs.get(&machine.peer).is_some_and(|pair| pair.mode.uses_tunnel()));
-        // A packet may arrive as soon as the device is up, and its reply must not follow the default route.
-        let is_plain = pairs.values().all(|pair| pair.mode == PairMode::Plain);
-        // A route through a private network vanishes with its interface.
-        let is_exposed = !pairs.is_empty() && !public_links(&self.own).is_empty();
-        let needs_fence = wanted.has_strangers || !is_plain || is_exposed;
-        let fenced = if needs_fence { self.fence(range.tasks().collect()).await } else { Ok(()) };
-        let tap = self.network.set_up_tap(*subnet, &addresses, needs_tap).await;
-        self.tap = tap.as_ref().ok().copied().flatten();
-        let mut reached =
-            tap.map(drop).map_err(|error| io::Error::other(format!("cannot set up the tunnel's device: {error}")));
-        // The device outlasts the last encrypted machine, to which connections may still send.
-        let blocks = range.tasks().filter(|_| self.tap.is_some()).collect();
-        reached = reached.and(if needs_fence { fenced } else { self.fence(blocks).await });
+        let tap_result = self.update_fence_and_tap(wanted, &addresses).await;
 
         let before: BTreeMap<Subnet, Route> = self.of_tasks().map(|route| (Subnet::of(route.to), *route)).collect();
         self.follow_source(pairs);
-        let (mut routes, mut near, mut ways) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
-        let (mut chosen, mut faults) = (BTreeMap::new(), RoutingFaults::default());
-        self.mtus.paths.clear();
-        for machine in others {
-            let Some(mut path) = self.plain_path(wanted, machine, before.get(&machine.subnet)) else { continue };
-            chosen.insert(machine.subnet, path);
-            // The choice of VXLAN outlasts a moment in which this machine lacks its address.
-            near.extend(self.fallback.is_tunnelled(machine.subnet).then_some(machine.subnet));
-            if let Path::Direct(at) = path {
-                near.insert(machine.subnet);
-                let is_tunnelled = self.fallback.is_tunnelled(machine.subnet);
-                if is_tunnelled || self.fallback.is_suspect(machine.subnet) {
-                    routes.extend(self.probe_route(*subnet, machine, at).await);
-                    let listed = if is_tunnelled { &mut faults.tunnelled } else { &mut faults.silent };
-                    listed.push(machine.name.clone());
-                }
-                if is_tunnelled {
-                    path = Path::Tunnel(at);
-                }
-            }
-            ways.insert(machine.subnet, Way::Plain(path));
-            match self.route_to(*subnet, machine, path).await {
-                Ok(route) => routes.extend(route),
-                Err(error) => reached = Err(route_error(&machine.name, &error)),
-            }
-        }
-        self.fallback.set_near(near);
+        let mut draft = Draft::default();
+        let plain_result = self.draft_plain_routes(wanted, &before, &mut draft).await;
+        let sealed_result = self.draft_sealed_routes(pairs, &before, &mut draft).await;
+        let mut reached = plain_result.and(tap_result).and(sealed_result);
 
-        let mut sealed = BTreeSet::new();
-        for (peer, pair) in pairs.iter().filter(|(_, pair)| pair.mode != PairMode::Plain) {
-            let Some(theirs) = pair.subnet.filter(|theirs| !ways.contains_key(theirs)) else { continue };
-            sealed.insert(theirs);
-            let has_used_tap = self.tap.is_some() && before.get(&theirs).is_some_and(|route| route.link == self.tap);
-            if pair.mode != PairMode::Encrypted && !has_used_tap {
-                continue;
-            }
-            // The route stays while the machine is down, because the mesh may need it to reach the machine again.
-            ways.insert(theirs, self.tap.map_or(Way::NoDevice, |_| Way::Tunnel));
-            let (Some(tap), to) = (self.tap, theirs.base()) else { continue };
-            routes.insert(Route { to, prefix: PREFIX, via: Some(to), link: Some(tap), on_link: true, mtu: None });
-            reached = reached.and(inner.netlink.fixed_neighbour(tap, to, mac(peer)).await);
-        }
-        (self.chosen, self.sealed) = (chosen, sealed);
+        let Draft { routes, ways, chosen, sealed, faults } = draft;
+        self.chosen = chosen;
+        self.sealed = sealed;
         reached = reached.and(self.replace(routes, tables).await);
+
         if self.vxlan.is_some() {
             let plain = others.iter().filter(|machine| !self.sealed.contains(&machine.subnet));
             let neighbours = pairs.values().flat_map(|pair| pair.neighbour_at.iter().copied());
@@ -182,15 +146,130 @@ impl Routes {
             reached = reached.and(tables.remove_tunnel(&self.network).await);
         }
 
-        let hop = |machine: &MachineNet| {
-            let way = ways.get(&machine.subnet).copied();
-            let way = way.or_else(|| self.sealed.contains(&machine.subnet).then_some(Way::Undecided))?;
-            let is_switching = pairs.get(&machine.peer).is_some_and(|pair| pair.mode == PairMode::Switching);
-            Some(Hop::new(machine, way, is_switching && way != Way::Tunnel))
-        };
-        inner.hops.replace(others.iter().filter_map(hop));
+        inner.hops.replace(others.iter().filter_map(|machine| self.hop_to(machine, &ways, pairs)));
         inner.seen.lock().unwrap_or_else(PoisonError::into_inner).faults = faults;
         reached
+    }
+
+    /// Takes over the routes that an earlier run has left in the kernel.
+    async fn adopt_left_routes(&mut self) {
+        let left = self.network.left_routes().await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "cannot list the routes of the previous run; leaving them in place");
+            BTreeSet::new()
+        });
+        self.fallback.adopt(&left);
+        self.installed = Some(left);
+    }
+
+    /// Sets up the tunnel's device, and the `unreachable` routes that keep the packets of tasks off the default route.
+    async fn update_fence_and_tap(&mut self, wanted: &Wanted, addresses: &[Address]) -> io::Result<()> {
+        let Wanted { range, subnet, others, pairs, .. } = wanted;
+
+        // A packet may arrive as soon as the device is up, and its reply must not follow the default route.
+        let is_plain = pairs.values().all(|pair| pair.mode == PairMode::Plain);
+        // A route through a private network vanishes with its interface.
+        let is_exposed = !pairs.is_empty() && !public_links(&self.own).is_empty();
+        let needs_fence = wanted.has_strangers || !is_plain || is_exposed;
+        let mut fenced = if needs_fence { self.fence(range.tasks().collect()).await } else { Ok(()) };
+
+        let needs_tap =
+            others.iter().any(|machine| pairs.get(&machine.peer).is_some_and(|pair| pair.mode.uses_tunnel()));
+        let tap = self.network.set_up_tap(*subnet, addresses, needs_tap).await;
+        self.tap = tap.as_ref().ok().copied().flatten();
+
+        if !needs_fence {
+            // The device outlasts the last encrypted machine, to which connections may still send.
+            let blocks = if self.tap.is_some() { range.tasks().collect() } else { Vec::new() };
+            fenced = self.fence(blocks).await;
+        }
+
+        tap.map_err(|error| io::Error::other(format!("cannot set up the tunnel's device: {error}")))?;
+        fenced
+    }
+
+    /// Adds the routes that are direct or lead through VXLAN. It continues after an error, and returns the last one.
+    async fn draft_plain_routes(
+        &mut self,
+        wanted: &Wanted,
+        before: &BTreeMap<Subnet, Route>,
+        draft: &mut Draft,
+    ) -> io::Result<()> {
+        let mut reached = Ok(());
+        let mut near = BTreeSet::new();
+        self.mtus.paths.clear();
+
+        for machine in &wanted.others {
+            let Some(mut path) = self.plain_path(wanted, machine, before.get(&machine.subnet)) else { continue };
+            draft.chosen.insert(machine.subnet, path);
+
+            // The choice of VXLAN outlasts a moment in which this machine lacks its address.
+            if self.fallback.is_tunnelled(machine.subnet) {
+                near.insert(machine.subnet);
+            }
+            if let Path::Direct(at) = path {
+                near.insert(machine.subnet);
+                let is_tunnelled = self.fallback.is_tunnelled(machine.subnet);
+                if is_tunnelled || self.fallback.is_suspect(machine.subnet) {
+                    draft.routes.extend(self.probe_route(wanted.subnet, machine, at).await);
+                    let listed = if is_tunnelled { &mut draft.faults.tunnelled } else { &mut draft.faults.silent };
+                    listed.push(machine.name.clone());
+                }
+                if is_tunnelled {
+                    path = Path::Tunnel(at);
+                }
+            }
+
+            draft.ways.insert(machine.subnet, Way::Plain(path));
+            match self.route_to(wanted.subnet, machine, path).await {
+                Ok(route) => draft.routes.extend(route),
+                Err(error) => reached = Err(route_error(&machine.name, &error)),
+            }
+        }
+
+        self.fallback.set_near(near);
+        reached
+    }
+
+    /// Seals the subnets of the pairs that are not plain and have no plain route, and adds their routes through the tunnel.
+    /// It continues after an error, and returns the first one.
+    async fn draft_sealed_routes(
+        &mut self,
+        pairs: &Pairs,
+        before: &BTreeMap<Subnet, Route>,
+        draft: &mut Draft,
+    ) -> io::Result<()> {
+        let mut reached = Ok(());
+        for (peer, pair) in pairs.iter().filter(|(_, pair)| pair.mode != PairMode::Plain) {
+            let Some(theirs) = pair.subnet.filter(|theirs| !draft.ways.contains_key(theirs)) else { continue };
+            draft.sealed.insert(theirs);
+
+            let has_used_tap = self.tap.is_some() && before.get(&theirs).is_some_and(|route| route.link == self.tap);
+            if pair.mode != PairMode::Encrypted && !has_used_tap {
+                continue;
+            }
+
+            // The route stays while the machine is down, because the mesh may need it to reach the machine again.
+            let Some(tap) = self.tap else {
+                draft.ways.insert(theirs, Way::NoDevice);
+                continue;
+            };
+            draft.ways.insert(theirs, Way::Tunnel);
+            let to = theirs.base();
+            draft.routes.insert(Route { to, prefix: PREFIX, via: Some(to), link: Some(tap), on_link: true, mtu: None });
+            reached = reached.and(self.network.0.netlink.fixed_neighbour(tap, to, mac(peer)).await);
+        }
+        reached
+    }
+
+    /// Describes how packets travel to a machine. Returns `None` if its subnet has no way and is not sealed.
+    fn hop_to(&self, machine: &MachineNet, ways: &BTreeMap<Subnet, Way>, pairs: &Pairs) -> Option<Hop> {
+        let way = match ways.get(&machine.subnet) {
+            Some(way) => *way,
+            None if self.sealed.contains(&machine.subnet) => Way::Undecided,
+            None => return None,
+        };
+        let is_switching = pairs.get(&machine.peer).is_some_and(|pair| pair.mode == PairMode::Switching);
+        Some(Hop::new(machine, way, is_switching && way != Way::Tunnel))
     }
 
     /// Gives up the VXLAN interface if its source address suits no neighbour, as after a move to a private network.

@@ -10,12 +10,13 @@ use hyper::http::request::Parts;
 use hyper::http::uri::PathAndQuery;
 use hyper::{Method, Request, Response, StatusCode, Version};
 
+use super::client::Client;
 use super::compress::Wish;
 use super::forward::{self, Outbound};
 use super::gate::Original;
 use super::headers::{self, Origin};
 use super::response::{Content, Outgoing, Record, Refusal, redirect};
-use super::routes::Route;
+use super::routes::{Route, Routes};
 use super::upload::{Source, Upload};
 use super::{MAX_TARGET, path};
 use crate::table::Redirect;
@@ -57,12 +58,12 @@ async fn respond(record: &mut Record, mut head: Parts, upload: &Upload) -> Resul
         record.omit();
         return Ok(response);
     }
+
     let authority = authority(&head)?;
     let host = host_name(&authority).ok_or(Refusal::BAD_HOST)?;
     let token = challenge_token(&head);
-    let is_passed_through = |route: &Arc<Route>| route.rules.passthrough_port.is_some();
     if let Some(token) = token
-        && !record.client.worker.routes().of_host(&host).iter().any(is_passed_through)
+        && !record.client.worker.routes().of_host(&host).iter().any(|route| is_passed_through(route))
         && let Some(answer) = record.client.worker.proxy.hooks.challenge(&host, token).await
     {
         return Ok(Response::new(Content::Fixed(answer.into())));
@@ -73,41 +74,41 @@ async fn respond(record: &mut Record, mut head: Parts, upload: &Upload) -> Resul
         let routes = client.worker.routes();
         let origin = Origin::new(&client, &head.headers, &routes.trusted_proxies);
         record.set_origin(origin.address);
+
         let canonical = path::canonical(head.uri.path()).ok_or(Refusal::BAD_TARGET)?;
         let route = routes.of_host(&host).iter().find(|route| path::is_under(&canonical, &route.prefix));
         let route = route.ok_or(Refusal::NO_ROUTE)?;
         record.route = Some(route.clone());
-        // The host chooses the route, as in nginx and Caddy, but one tenant's certificate never fronts for another's site.
-        let server_name = client.accepted.tls.as_ref().and_then(|tls| tls.server_name.as_deref());
-        if let Some(name) = server_name.filter(|name| *name != host)
-            && routes.of_host(name).first().is_some_and(|other| other.rules.namespace != route.rules.namespace)
-        {
+        if is_misdirected(&client, &routes, route, &host) {
             return Err(Refusal::MISDIRECTED);
         }
-        // The task of such a route must get the handshake itself.
-        if is_passed_through(route) && client.accepted.tls.is_some() {
-            return Err(Refusal::MISDIRECTED);
-        }
+
         let is_served = origin.is_https || route.rules.plain_http || is_passed_through(route);
-        if let Some(port) = client.accepted.https_port.filter(|_| !is_served) {
-            let port = if port == 443 { String::new() } else { format!(":{port}") };
-            let location = format!("https://{host}{port}{}", with_query(head.uri.path(), &head));
-            return if token.is_some() { Err(Refusal::NO_ROUTE) } else { Ok(redirect(308, location)) };
+        if !is_served && let Some(port) = client.accepted.https_port {
+            return if token.is_some() { Err(Refusal::NO_ROUTE) } else { Ok(redirect_to_https(&host, port, &head)) };
         }
+
         let gated = routes.admit(route, &host, head.uri.path(), origin.address, &head.headers)?;
         (route.clone(), origin, gated)
     };
+
     let redirection = route.rules.redirect.as_ref().map(|rule| follow(rule, &route, &head)).transpose()?;
     if gated.is_empty()
         && let Some(response) = redirection
     {
         return Ok(response);
     }
+
     upload.limit(route.rules.max_body)?;
     record.wish = route.rules.compress.then(|| Box::new(Wish::new(&head)));
-    let original = (!gated.is_empty())
-        .then(|| Original { target: headers::value(with_query(head.uri.path(), &head)), host: authority.clone() });
+    // The gates are asked about the request as the client sent it, and `prepare` consumes that.
+    let original = if gated.is_empty() {
+        None
+    } else {
+        Some(Original { target: headers::value(with_query(head.uri.path(), &head)), host: authority.clone() })
+    };
     let mut outbound = prepare(record, head, &authority, &origin, route, upload)?;
+
     let mut cookies = Vec::new();
     if let Some(original) = original {
         for gate in gated.iter().filter_map(|route| route.gate.as_ref()) {
@@ -116,6 +117,7 @@ async fn respond(record: &mut Record, mut head: Parts, upload: &Upload) -> Resul
             }
         }
     }
+
     let mut response = match redirection {
         Some(response) => response,
         None => {
@@ -127,6 +129,31 @@ async fn respond(record: &mut Record, mut head: Parts, upload: &Upload) -> Resul
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
     Ok(response)
+}
+
+fn is_passed_through(route: &Route) -> bool {
+    route.rules.passthrough_port.is_some()
+}
+
+/// Whether a request for `route` has arrived on a TLS connection that must not carry it.
+fn is_misdirected(client: &Client, routes: &Routes, route: &Route, host: &str) -> bool {
+    let Some(tls) = &client.accepted.tls else { return false };
+
+    // The host chooses the route, as in nginx and Caddy, but one tenant's certificate never fronts for another's site.
+    if let Some(name) = tls.server_name.as_deref()
+        && name != host
+        && routes.of_host(name).first().is_some_and(|other| other.rules.namespace != route.rules.namespace)
+    {
+        return true;
+    }
+
+    // The task of such a route must get the handshake itself.
+    is_passed_through(route)
+}
+
+fn redirect_to_https(host: &str, port: u16, head: &Parts) -> Response<Content> {
+    let port = if port == 443 { String::new() } else { format!(":{port}") };
+    redirect(308, format!("https://{host}{port}{}", with_query(head.uri.path(), head)))
 }
 
 /// Answers a request about the proxy itself. It needs no host.

@@ -212,23 +212,45 @@ pub fn lay(
     root: &Path,
     users: Option<&Users>,
     user: &User,
-    mut secrets: BTreeMap<usize, Vec<u8>>,
+    secrets: BTreeMap<usize, Vec<u8>>,
 ) -> io::Result<PreparedMounts> {
-    let (mut all, mut held) = (Vec::new(), Vec::new());
     let places = plan.bench.join("mounts");
     fs::create_dir_all(&places)?;
+
+    let names = place_names(plan, users, &places)?;
+    let (mut mounts, held) = place_binds_and_volumes(plan, root, users, &places)?;
+    mounts.extend(place_filesystems(plan, user, &places)?);
+    mounts.extend(write_files(plan, secrets)?);
+    Ok(PreparedMounts { names, mounts, held })
+}
+
+/// Mounts the [`NAME_FILES`] below `places`.
+fn place_names(plan: &Plan, users: Option<&Users>, places: &Path) -> io::Result<Vec<Mounted>> {
     let mut names = names(plan);
     for (number, name) in names.iter_mut().enumerate() {
         let place = places.join(format!("name-{number}"));
         bind::place(&name.from, name.source, Access { read_only: name.read_only, devices: false }, users, &place)?;
         name.from = place;
     }
-    let subpaths = &plan.container.mounts.subpaths;
+    Ok(names)
+}
+
+/// Mounts below `places` what [`find`] has resolved. Returns those mounts, and the locks on the volumes among them.
+fn place_binds_and_volumes(
+    plan: &Plan,
+    root: &Path,
+    users: Option<&Users>,
+    places: &Path,
+) -> io::Result<(Vec<Mounted>, Vec<Held>)> {
+    let mut mounts = Vec::new();
+    let mut held = Vec::new();
     for (number, mounted) in plan.mounts.iter().enumerate() {
         let Mounted { from, at, read_only, fill, source } = mounted;
         let context = |what: &str, error: io::Error| io::Error::new(error.kind(), format!("{what} {at}: {error}"));
-        let subpath = subpaths.get(at).filter(|_| *source == Source::Volume);
-        if *source == Source::Volume {
+        let is_volume = *source == Source::Volume;
+        let subpath = if is_volume { plan.container.mounts.subpaths.get(at) } else { None };
+
+        if is_volume {
             let volume = from.parent().ok_or(io::ErrorKind::InvalidInput)?;
             block::require_mount(volume).map_err(|error| context("cannot prepare the volume at", error))?;
             if block::is_block(volume) {
@@ -240,6 +262,7 @@ pub fn lay(
                 volume_lock::shared(volume, ready).map_err(|error| context("cannot prepare the volume at", error))?,
             );
         }
+
         let place = places.join(number.to_string());
         let access = Access { read_only: *read_only, devices: plan.container.privileged || mounted.has_devices() };
         let placed = match subpath {
@@ -247,19 +270,35 @@ pub fn lay(
             None => bind::place(from, *source, access, users, &place),
         };
         placed.map_err(|error| context("cannot mount", error))?;
-        all.push(Mounted { from: place, ..mounted.clone() });
+        mounts.push(Mounted { from: place, ..mounted.clone() });
     }
+    Ok((mounts, held))
+}
+
+/// Mounts each NFS export or other file system, and then the part of it that the task sees below `places`.
+fn place_filesystems(plan: &Plan, user: &User, places: &Path) -> io::Result<Vec<Mounted>> {
+    let mut mounts = Vec::new();
     for (number, wanted) in plan.container.mounts.filesystems.iter().enumerate() {
         let whole = filesystem::place(plan, number);
-        let place = places.join(format!("part-{number}"));
         filesystem::mount(wanted, &whole)?;
-        let part = filesystem::open(&whole, subpaths.get(&wanted.path).map(String::as_str), user, plan.remap)?;
+
+        let place = places.join(format!("part-{number}"));
+        let subpath = plan.container.mounts.subpaths.get(&wanted.path).map(String::as_str);
+        let part = filesystem::open(&whole, subpath, user, plan.remap)?;
         bind::place_open(&part, Access { read_only: wanted.read_only, devices: false }, None, &place)?;
-        let (at, read_only) = (wanted.path.clone(), wanted.read_only || wanted.options.iter().any(|one| one == "ro"));
-        all.push(Mounted { from: place, at, read_only, fill: false, source: Source::Machine });
+
+        let read_only = wanted.read_only || wanted.options.iter().any(|option| option == "ro");
+        mounts.push(Mounted { from: place, at: wanted.path.clone(), read_only, fill: false, source: Source::Machine });
     }
+    Ok(mounts)
+}
+
+/// Writes the config and secret files to the staging tmpfs. `secrets` is keyed by file index.
+fn write_files(plan: &Plan, mut secrets: BTreeMap<usize, Vec<u8>>) -> io::Result<Vec<Mounted>> {
     let dir = plan.bench.join("files");
     fs::create_dir_all(&dir)?;
+
+    let mut mounts = Vec::new();
     for (number, FileMount { path, content, uid, gid, mode }) in plan.container.mounts.files.iter().enumerate() {
         let bytes = match content {
             Content::Text(text) => text.clone().into_bytes(),
@@ -270,16 +309,19 @@ pub fn lay(
                 return Err(io::Error::other(format!("the content of {name} was not sent with the app")));
             }
         };
+
         let from = dir.join(number.to_string());
         let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&from)?;
         file.write_all(&bytes)?;
+
         let context = |error: io::Error| io::Error::other(format!("cannot map the owner of {path}: {error}"));
-        let (uid, gid) = (outside(plan.remap, *uid).map_err(context)?, outside(plan.remap, *gid).map_err(context)?);
+        let uid = outside(plan.remap, *uid).map_err(context)?;
+        let gid = outside(plan.remap, *gid).map_err(context)?;
         chown(&from, Some(uid), Some(gid))?;
         fs::set_permissions(&from, std::os::unix::fs::PermissionsExt::from_mode(*mode))?;
-        all.push(Mounted { from, at: path.clone(), read_only: true, fill: false, source: Source::Own });
+        mounts.push(Mounted { from, at: path.clone(), read_only: true, fill: false, source: Source::Own });
     }
-    Ok(PreparedMounts { names, mounts: all, held })
+    Ok(mounts)
 }
 
 /// The files in `/etc` that the daemon writes for each task.
