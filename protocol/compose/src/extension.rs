@@ -89,7 +89,7 @@ fn read_scheduling(
 ) {
     if let Some(entry) = level.remove("priority") {
         let read = |text: &str| match text.parse::<i32>() {
-            Ok(priority) if priority.abs() <= PRIORITY_MAX => Ok(priority),
+            Ok(priority) if (-PRIORITY_MAX..=PRIORITY_MAX).contains(&priority) => Ok(priority),
             _ => Err(format!("invalid priority '{}'; expected -{PRIORITY_MAX} to {PRIORITY_MAX}", shown(text))),
         };
         service.priority = reader.value(&entry.value, &join(path, "priority"), read).unwrap_or(0);

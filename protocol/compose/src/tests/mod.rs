@@ -142,6 +142,10 @@ fn placement_and_priority_keys_are_read() {
     assert_eq!(web.need().get(DISK_BYTES), 20 << 30);
     assert_eq!((web.priority, web.gang, web.on_heal), (-5, true, OnHeal::KeepReplacement));
     assert_eq!((web.lost_after_ms, web.stop_when_isolated_ms), (Some(500), Some(600_000)));
+
+    // The lowest `i32` has no absolute value.
+    let message = refused("services: {web: {image: web, x-rialto: {priority: -2147483648}}}");
+    assert!(message.contains("invalid priority '-2147483648'"), "{message}");
 }
 
 #[test]
