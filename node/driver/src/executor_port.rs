@@ -1,4 +1,4 @@
-//! Implements the driver's port for tasks with the executor.
+//! Implements the released port for tasks with the executor. The daemon has its own adapter for the current port.
 
 use std::sync::Arc;
 

@@ -12,9 +12,9 @@
 //!
 //! [`ports`] defines the outputs and `perform` dispatches actions to them. `pending` tracks requests, `changes`
 //! notifies watchers, [`counters`] counts rejected input, [`clock`] reads the time, and `wait` blocks the thread.
-//! `executor_port` connects the executor.
 //!
-//! `released` converts the released ports to the current ones.
+//! `released` converts the released ports to the current ones, and `executor_port` implements the released port for
+//! tasks with the executor.
 //!
 //! Other threads reach the brain through [`handle`], and follow it through [`updates`] and [`events`]. [`store`] keeps the
 //! ledger on disk.

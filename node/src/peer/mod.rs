@@ -34,7 +34,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::config::{Config, ProxySettings, Settings};
+use crate::config::{Config, LogFormat, ProxySettings, Settings};
 use crate::signals::Signals;
 
 use context::Context;
@@ -288,6 +288,23 @@ struct Peer {
 }
 
 impl Peer {
+    /// Logs that the peer is ready. A founder that is still alone also prints how to add a machine.
+    ///
+    /// It is in this module because the JSON log shows the module as the target of these lines.
+    async fn announce_ready(&self, membership: &ClusterMembership) {
+        let (cluster, name) = (membership.cluster, &self.config.name);
+        tracing::info!(%cluster, peer = %self.cx.me, name, listening = ?self.mesh.listening(), "ready");
+        let alone = self.cx.handle.view(|view| view.machines().len() <= 1).await;
+        if membership.founding.is_some() && alone == Some(true) {
+            let greeting = join::greeting(&self.config, cluster);
+            match self.config.log_format {
+                LogFormat::Text => println!("{greeting}"),
+                // Service managers merge both output streams into one log.
+                LogFormat::Json => tracing::info!("{greeting}"),
+            }
+        }
+    }
+
     /// Runs until a signal arrives, or the brain or the mesh stops, then shuts down.
     async fn run_until_stopped(mut self, mut signals: Signals, mut floating: Floating) -> Result<(), PeerError> {
         let stop = tokio::select! {

@@ -42,7 +42,7 @@ use super::context::Context;
 use super::lifecycle::data_dir::DataDir;
 use super::lifecycle::executor::{ExecutorDeps, ExecutorSetup};
 use super::lifecycle::listeners::Listeners;
-use super::lifecycle::{bootstrap, discovery, executor, integrity, join, task_range};
+use super::lifecycle::{bootstrap, discovery, executor, integrity, task_range};
 use super::services::addresses::Addresses;
 use super::services::copies::CopyService;
 use super::services::host_monitor::{Describe, Monitor};
@@ -54,7 +54,7 @@ use super::services::tunnel::TunnelService;
 use super::services::volume_moves::Transfers;
 use super::services::{host_monitor, image_stores, task_network};
 use super::{Peer, PeerError, Sockets, TaskNetwork, adapters, services, warnings};
-use crate::config::{Config, LogFormat};
+use crate::config::Config;
 
 impl Peer {
     /// Starts every component, and logs that the peer is ready.
@@ -210,21 +210,6 @@ impl Peer {
         let peer = Self { task_net, cx, config, data_dir, mesh, leases, copies, proxy, serving, stop, ended };
         peer.announce_ready(&membership).await;
         Ok(peer)
-    }
-
-    /// Logs that the peer is ready. A founder that is still alone also prints how to add a machine.
-    async fn announce_ready(&self, membership: &ClusterMembership) {
-        let (cluster, name) = (membership.cluster, &self.config.name);
-        tracing::info!(%cluster, peer = %self.cx.me, name, listening = ?self.mesh.listening(), "ready");
-        let alone = self.cx.handle.view(|view| view.machines().len() <= 1).await;
-        if membership.founding.is_some() && alone == Some(true) {
-            let greeting = join::greeting(&self.config, cluster);
-            match self.config.log_format {
-                LogFormat::Text => println!("{greeting}"),
-                // Service managers merge both output streams into one log.
-                LogFormat::Json => tracing::info!("{greeting}"),
-            }
-        }
     }
 }
 

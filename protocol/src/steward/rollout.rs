@@ -375,7 +375,7 @@ impl<'a> Rollout<'a> {
             return;
         };
 
-        // A rollback is requested only once. The restored revision then gets its own rollout.
+        // The previous step has requested the rollback already. The restored revision then gets its own rollout.
         if self.was_in(Phase::Reverting) {
             progress.phase = Phase::Reverting;
             return;

@@ -12,6 +12,7 @@ use rialto_protocol::api::{Changed, DeployBody, DeployCheck, DeployCheckBody, En
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::{Request, ServiceAction};
 use rialto_protocol::model::AppSpec;
+use tracing::Instrument;
 
 use super::validate::{check_app_name, check_spec};
 use super::{HOST, deploy_services, placement_error};
@@ -88,11 +89,11 @@ pub async fn deploy(
         return work.await;
     }
     // The secrets stay in memory if the client disconnects, so the work keeps the slot.
-    let work = background::spawn(async move {
+    let work = async move {
         let _slot = slot;
         work.await
-    });
-    work.await.map_err(|_| Problem::going_down())?
+    };
+    background::spawn(work.in_current_span()).await.map_err(|_| Problem::going_down())?
 }
 
 /// The name and the size of each secret.
@@ -161,7 +162,7 @@ pub(super) async fn commit(
     api.check_deploy(&app, &spec, sizes(&secrets), Vec::new()).await?;
     // A client that disconnects must not stop the work between the secrets and the spec.
     let slot = api.follower()?;
-    let work = background::spawn(async move {
+    let work = async move {
         let (_slot, mut replaced) = (slot, Vec::new());
         let mut result = match replace(&api, secrets, &mut replaced).await {
             Ok(()) => until_not_busy(|| store(&api, change, app.clone(), spec.clone(), services.clone())).await,
@@ -174,8 +175,8 @@ pub(super) async fn commit(
             Err(_) => restore(&api, replaced).await,
         }
         result
-    });
-    work.await.map_err(|_| Problem::going_down())?
+    };
+    background::spawn(work.in_current_span()).await.map_err(|_| Problem::going_down())?
 }
 
 async fn store(

@@ -26,7 +26,7 @@ type ByRevision = BTreeMap<u64, u32>;
 struct Tally {
     /// The slots with a live claim of the current revision.
     updated: u32,
-    /// The slots in which a task of the current revision has failed.
+    /// The slots in which a task of the current revision has failed. Always 0 for a batch service.
     failed: u32,
     /// The live claims of other revisions.
     older: ByRevision,

@@ -21,7 +21,8 @@ impl Rollout<'_> {
     /// A rollout fails if its new tasks answer with too many errors, if too many of them fail, or if it makes no
     /// progress before its deadline. The first of these causes that applies is reported.
     pub(super) fn failure(&self, deadline: ProgressDeadline) -> Option<Failure> {
-        // A user's `resume` overrides every cause. It is recorded, so it also covers failures that come later.
+        // A user's `resume` overrides every cause. It is recorded, so it also covers failures that come later, unless a
+        // `promote` replaces it.
         if self.approval == Some(RolloutCommand::Resume) {
             return None;
         }
@@ -50,6 +51,7 @@ impl Rollout<'_> {
     /// Fails if the share of failed slots is above the tolerated one, which is zero by default.
     ///
     /// The action `continue` turns this check off, and no other. It is the action of a service without `update_config`.
+    /// In a batch service, only replacements that could not be prepared count as failed, and not tasks that have run.
     fn too_many_failed_tasks(&self) -> Option<Failure> {
         let action = self.pace.failure_action;
         let failed = self.failed;
