@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::mem::take;
 
+use crate::action::Action;
 use crate::base::ids::AppId;
 use crate::brain::state::{Applied, State};
-use crate::effect::Effect;
 use crate::model::volume_move::VolumeMove;
 
 /// Work that is left for a later step of the tick.
@@ -16,9 +16,9 @@ use crate::model::volume_move::VolumeMove;
 pub(super) struct Dirty {
     /// Apps that the steward must reconcile.
     touched: BTreeSet<AppId>,
-    /// Apps to list in the next [`Effect::Changed`].
+    /// Apps to list in the next [`Action::Changed`].
     changed: BTreeSet<AppId>,
-    /// Whether the next [`Effect::Changed`] reports changed machines.
+    /// Whether the next [`Action::Changed`] reports changed machines.
     machines_changed: bool,
     /// The mesh needs a new list of admitted peers.
     members: bool,
@@ -169,8 +169,8 @@ impl Dirty {
     }
 
     /// Takes the notification for watchers, if anything changed.
-    pub(super) fn take_notification(&mut self) -> Option<Effect> {
-        (self.machines_changed || !self.changed.is_empty()).then(|| Effect::Changed {
+    pub(super) fn take_notification(&mut self) -> Option<Action> {
+        (self.machines_changed || !self.changed.is_empty()).then(|| Action::Changed {
             apps: take(&mut self.changed).into_iter().collect(),
             machines: take(&mut self.machines_changed),
         })

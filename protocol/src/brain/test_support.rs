@@ -6,7 +6,9 @@ use std::sync::Arc;
 use crate::base::ids::{AppId, ClusterId, PeerId};
 use crate::base::table::Table;
 use crate::base::time::Now;
+use crate::brain::context::Context;
 use crate::brain::{Brain, Config, FORGET_AFTER_MS, Restored};
+use crate::effect::{Effect, Output};
 use crate::ledger::index::LedgerIndex;
 use crate::ledger::{Document, Ledger};
 use crate::membership::Membership;
@@ -82,5 +84,12 @@ impl Brain {
 
     pub(crate) fn record_clock(&mut self, now: Now, from: PeerId, clock: &Stamp) {
         self.env.peers.record_clock(now, from, clock);
+    }
+}
+
+impl Context {
+    /// Takes the actions emitted so far, in the form that [`Brain::handle`] returns.
+    pub(super) fn take_effects(&mut self) -> Vec<Effect> {
+        Output::effects(self.take_actions())
     }
 }

@@ -8,7 +8,7 @@ use crate::model::ClaimState;
 use crate::view::View;
 
 impl View<'_> {
-    /// This machine's running tasks whose CPU use a steward needs. See [`crate::Event::CpuMeasured`].
+    /// This machine's running tasks whose CPU use a steward needs. See [`crate::Trigger::CpuMeasured`].
     pub fn own_autoscaled_tasks(&self) -> BTreeSet<ClaimId> {
         let me = self.brain.me();
         let running = self.brain.index().claims_of(&me).filter(|claim| claim.state == ClaimState::Running);

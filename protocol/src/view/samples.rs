@@ -8,7 +8,7 @@ const ORDINARY_MS: u64 = 10_000;
 const SPARE_MS: u64 = 2_000;
 
 impl View<'_> {
-    /// The interval at which the brain needs [`crate::Input::Sample`], in ms. `None` while this machine has no tasks.
+    /// The interval at which the brain needs [`crate::Trigger::Sample`], in ms. `None` while this machine has no tasks.
     pub fn sample_interval_ms(&self) -> Option<u64> {
         let bidder = self.brain.agent.bidder();
         bidder.live().next()?;

@@ -24,7 +24,7 @@ impl View<'_> {
         services.filter(|(app, name)| self.sleeps(app, name))
     }
 
-    /// The routed services of all namespaces whose stewards need their traffic. See [`crate::Input::Traffic`].
+    /// The routed services of all namespaces whose stewards need their traffic. See [`crate::Trigger::Traffic`].
     pub fn sampled_services(&self) -> Vec<(AppId, String)> {
         let mut sampled = Vec::new();
         for (app, document) in

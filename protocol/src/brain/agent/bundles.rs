@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::{Agent, history_share};
+use crate::action::Action;
 use crate::base::ids::{BidId, ClaimId};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
-use crate::effect::Effect;
 use crate::framework::Submission;
 use crate::ledger::bundle::{BUNDLE_CLAIMS_MAX, encode_bundle};
 use crate::ledger::record::Kind;
@@ -156,7 +156,7 @@ impl Agent {
             env.end_confinement(&id);
             self.bidder.forget(&id);
             env.apply_own_claim(id, None);
-            env.cx.emit(Effect::Forget { claim: id });
+            env.cx.emit(Action::Forget { claim: id });
         }
         env.cx.promise_write(Urgency::Ordinary);
     }

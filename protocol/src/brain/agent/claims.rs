@@ -10,6 +10,7 @@ use super::shared_network::decline_shared_network;
 use super::tasks::spec_key;
 use super::turns::turn_of;
 use super::{Agent, GANG_HOLD_MS};
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId, VolumeId};
 use crate::base::injected_bug::InjectedBug;
@@ -19,7 +20,6 @@ use crate::brain::env::{Env, Signal};
 use crate::brain::rules::{self, HOST_IMAGE, file_servers};
 use crate::brain::state::State;
 use crate::brain::volumes::{self, volume_limit};
-use crate::effect::Effect;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::{BidResponse, Images, LocalClaim, NetworkAllocation, Reservation, Waiting};
 use crate::model::app::registry_of;
@@ -59,7 +59,7 @@ impl Agent {
         {
             match spec.guard {
                 Some(guard) if !cx.has(InjectedBug::StartUnleased) => self.request_lease(cx, state, id, guard),
-                _ => cx.hold(Effect::Start { claim: *id, spec }),
+                _ => cx.hold(Action::Start { claim: *id, spec }),
             }
         }
     }
@@ -241,7 +241,7 @@ impl Agent {
         }
 
         let verdict = Message::Verdict(AwardResult { auction: award.auction, bid: award.bid, answer: Ok(claims) });
-        env.cx.hold(Effect::Send { to: from, message: verdict });
+        env.cx.hold(Action::Send { to: from, message: verdict.into() });
     }
 
     /// Turns an award's reservation into these claims, writes them, and starts their tasks.
@@ -277,7 +277,7 @@ impl Agent {
 
         // The verdict and the starts are held until the claims are durable.
         let verdict = Message::Verdict(AwardResult { auction, bid, answer: Ok(answer) });
-        env.cx.hold(Effect::Send { to: from, message: verdict });
+        env.cx.hold(Action::Send { to: from, message: verdict.into() });
         for claim in &accepted {
             // A gang may never be complete, so it preempts nothing until it is.
             if !awaits_gang {

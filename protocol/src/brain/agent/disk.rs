@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Agent;
+use crate::action::Action;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{AppId, ClaimId, VolumeId};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::rules;
-use crate::effect::Effect;
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::LocalClaim;
@@ -147,7 +147,7 @@ impl Agent {
     /// its service, unless the task was already stopping.
     fn kill_writer(&mut self, env: &mut Env, id: ClaimId, limit: u64) -> Option<StoppedService> {
         // The command need not wait for a durable write: after a restart, the exit is a failure too.
-        env.cx.emit(Effect::Stop { claim: id, grace_ms: 0 });
+        env.cx.emit(Action::Stop { claim: id, grace_ms: 0 });
         let mine = self.bidder.claims.get_mut(&id).filter(|mine| mine.claim.state < ClaimState::Stopping)?;
         mine.stopping = Some(StopReason::Overdue);
         (mine.claim.state, mine.claim.reason) = (ClaimState::Stopping, Some(OVER_DISK_LIMIT.into()));

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Agent, history_share};
+use crate::action::Action;
 use crate::base::ids::{AppId, ClaimId, TaskId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::{Context, Urgency};
@@ -14,7 +15,6 @@ use crate::brain::env::Env;
 use crate::brain::rules::revision_of;
 use crate::brain::state::State;
 use crate::brain::volumes;
-use crate::effect::Effect;
 use crate::ledger::record::Kind;
 use crate::market::bidder::LocalClaim;
 use crate::model::pool::sort_for_eviction;
@@ -66,7 +66,7 @@ impl Agent {
         self.bidder.forget(&id);
         self.finished.remove(&id).into_iter().for_each(|claim| self.bidder.forget_award(&claim));
         env.apply_own_claim(id, None);
-        env.cx.emit(Effect::Forget { claim: id });
+        env.cx.emit(Action::Forget { claim: id });
     }
 
     /// Takes the finished claims out of the bidder. Each shares its memory with the equal claim in the ledger's index.
@@ -118,7 +118,7 @@ impl Agent {
             } else {
                 env.write_and_apply(Kind::CLAIM, &id.hex(), None, Urgency::Ordinary);
             }
-            env.cx.emit(Effect::Forget { claim: *id });
+            env.cx.emit(Action::Forget { claim: *id });
         }
         due.len() < at_once
     }
@@ -169,6 +169,7 @@ mod tests {
     use crate::base::time::Now;
     use crate::brain::Brain;
     use crate::brain::test_support::{app, founder};
+    use crate::effect::Effect;
     use crate::event::TaskReport;
     use crate::ledger::document::EditorId;
     use crate::ledger::{Document, Edit};

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use super::Agent;
+use crate::action::Action;
 use crate::base::ids::ClaimId;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::env::Env;
 use crate::brain::state::State;
-use crate::effect::Effect;
 use crate::lease::{LeaseReport, Need};
 use crate::model::singleton::Guard;
 use crate::model::volume::{Content, FileMount};
@@ -28,7 +28,7 @@ impl Agent {
         if self.leases.insert(*id)
             && let Some(need) = self.need_of(cx, state, id, guard)
         {
-            cx.hold(Effect::Acquire { claim: *id, need });
+            cx.hold(Action::Acquire { claim: *id, need });
         }
     }
 
@@ -42,7 +42,7 @@ impl Agent {
         for id in leased {
             self.leases.insert(id);
             let need = self.need_of(cx, state, &id, Guard::Lease);
-            cx.emit_all(need.map(|need| Effect::Acquire { claim: id, need }));
+            cx.emit_all(need.map(|need| Action::Acquire { claim: id, need }));
         }
     }
 
@@ -54,7 +54,7 @@ impl Agent {
     /// Releases the lease of a task that has ended.
     pub(super) fn release_lease(&mut self, cx: &mut Context, id: &ClaimId) {
         if self.leases.remove(id) {
-            cx.emit(Effect::Release { claim: *id });
+            cx.emit(Action::Release { claim: *id });
         }
     }
 
@@ -94,7 +94,7 @@ impl Agent {
         mine.claim.reason = None;
         let claim = mine.claim.clone();
         self.write_claim(env, &claim, Urgency::Now);
-        env.cx.hold(Effect::Start { claim: id, spec });
+        env.cx.hold(Action::Start { claim: id, spec });
     }
 
     fn set_reason(&mut self, env: &mut Env, id: ClaimId, reason: Option<String>) {

@@ -12,12 +12,12 @@ use std::collections::BTreeMap;
 
 use super::Agent;
 use super::machine::drains;
+use crate::action::Action;
 use crate::base::ids::{AppId, ClaimId, MoveId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::{rules, volumes};
-use crate::effect::Effect;
 use crate::model::disruption::PermitWait;
 use crate::model::{Claim, ClaimState};
 use crate::permits::{Operation, PermitRequest, Permits, register_name};
@@ -247,7 +247,7 @@ impl Agent {
             if register.in_flight.is_none() {
                 self.permits.registers.remove(name);
                 let request = PermitRequest { name: name.into(), operation: Operation::Delete };
-                env.cx.emit(Effect::Permits { request });
+                env.cx.emit(Action::Permits { request });
             }
             return;
         }
@@ -276,10 +276,10 @@ impl Agent {
             register.is_in_doubt |= taken.is_some();
             register.in_flight = Some(operation.clone());
         }
-        env.cx.emit(Effect::Permits { request: PermitRequest { name: name.into(), operation } });
+        env.cx.emit(Action::Permits { request: PermitRequest { name: name.into(), operation } });
     }
 
-    /// Handles the result of [`Effect::Permits`].
+    /// Handles the result of [`Action::Permits`].
     pub(in crate::brain) fn handle_permits(&mut self, env: &mut Env, name: &str, result: Result<Permits, String>) {
         let now = env.cx.now().ms;
         self.permits.review_by(now);

@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use super::Agent;
 use super::claims::{decline_unconfirmed, has_too_many_volumes};
+use crate::action::Action;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId};
 use crate::brain::env::Env;
 use crate::brain::{rules, volumes};
-use crate::effect::{BadInput, Effect};
+use crate::effect::BadInput;
 use crate::market::bidder::{Images, LocalClaim};
 use crate::model::container::unallowed;
 use crate::model::{Claim, ServiceSpec, TaskSpec};
@@ -232,7 +233,7 @@ impl Agent {
         let id = ClaimId(env.cx.draw16());
         jobs.insert(id, Job { of, is_done: false, until_ms });
         let spec = Arc::new(self.spec_for(env, award, &Claim { task: task.clone(), ..Claim::default() }));
-        env.cx.emit(Effect::Prepare { job: id, spec });
+        env.cx.emit(Action::Prepare { job: id, spec });
         (id, false)
     }
 
@@ -259,7 +260,7 @@ impl Agent {
         if result.is_err() {
             tasks.iter().for_each(|task| self.end_preparation(task));
             self.preparations.jobs.remove(&id);
-            env.cx.emit(Effect::Discard { job: id });
+            env.cx.emit(Action::Discard { job: id });
         }
     }
 
@@ -280,7 +281,7 @@ impl Agent {
         over.iter().for_each(|task| self.end_preparation(task));
         self.preparations.jobs.retain(|id, job| {
             if job.until_ms <= now {
-                env.cx.emit(Effect::Discard { job: *id });
+                env.cx.emit(Action::Discard { job: *id });
             }
             job.until_ms > now
         });

@@ -10,7 +10,7 @@ use crate::base::ids::{ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
-use crate::effect::{BadInput, Effect, Reply, RequestError};
+use crate::effect::{BadInput, Reply, RequestError};
 use crate::market::bidder::LocalClaim;
 use crate::model::app::DRAIN_MS;
 use crate::model::{ClaimState, ServiceSpec, Subnet};
@@ -106,7 +106,7 @@ impl Agent {
     /// batch tasks wait.
     pub(super) fn order_stop(&self, env: &mut Env, id: &ClaimId) {
         let Some(mine) = self.bidder.claims.get(id) else { return };
-        let stop = Effect::Stop { claim: *id, grace_ms: mine.spec.as_ref().map_or(0, |spec| spec.grace_ms) };
+        let stop = Action::Stop { claim: *id, grace_ms: mine.spec.as_ref().map_or(0, |spec| spec.grace_ms) };
         match self.disk_full && leaves_no_work(env, mine) {
             true => env.cx.emit(stop),
             false => env.cx.hold(stop),
@@ -225,6 +225,7 @@ mod tests {
     use crate::base::ids::{ChangeId, TaskId};
     use crate::brain::test_support::{app, founder};
     use crate::brain::{Brain, edits};
+    use crate::effect::Effect;
     use crate::ledger::Edit;
     use crate::model::{AppSpec, Claim, Restart};
 

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use super::finished::CLEANUP_MS;
 use super::machine::drains;
 use super::{Agent, GANG_HOLD_MS};
+use crate::action::Action;
 use crate::base::codec::decode;
 use crate::base::ids::ClaimId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::Urgency;
 use crate::brain::env::{Env, may_keep_room};
 use crate::brain::{rules, volumes};
-use crate::effect::Effect;
 use crate::event::TaskReport;
 use crate::ledger::index::ClaimEntry;
 use crate::ledger::record::Kind;
@@ -97,7 +97,7 @@ impl Agent {
         // A claim that has ended stays ended, so its container must not run.
         if self.claim(&id).is_some_and(|claim| claim.state.has_ended()) {
             if !ended {
-                env.cx.emit(Effect::Stop { claim: id, grace_ms: 0 });
+                env.cx.emit(Action::Stop { claim: id, grace_ms: 0 });
             }
             return;
         }
@@ -145,10 +145,10 @@ impl Agent {
     fn stray(&mut self, env: &mut Env, id: ClaimId, ended: bool) {
         if !ended {
             self.strays.insert(id);
-            env.cx.emit(Effect::Stop { claim: id, grace_ms: 0 });
+            env.cx.emit(Action::Stop { claim: id, grace_ms: 0 });
         } else {
             self.strays.remove(&id);
-            env.cx.emit(Effect::Forget { claim: id });
+            env.cx.emit(Action::Forget { claim: id });
         }
         self.update_availability(drains(env));
         env.dirty.mark_capacity();
@@ -253,7 +253,7 @@ impl Agent {
                 if state == ClaimState::Stopping {
                     let grace_ms = mine.spec.as_ref().map_or(0, |spec| spec.grace_ms);
                     if !self.await_requests(env, id) {
-                        env.cx.emit(Effect::Stop { claim: id, grace_ms });
+                        env.cx.emit(Action::Stop { claim: id, grace_ms });
                     }
                 }
                 continue;

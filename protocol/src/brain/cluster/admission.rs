@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 use super::Cluster;
 use super::revocation::{collect_revocations, undo_void_admissions};
 use super::tokens::collect_tokens;
+use crate::action::Action;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{ClusterId, InvitationId, PeerId};
 use crate::brain::context::{Context, Urgency};
 use crate::brain::env::Env;
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::index::invitations::{InvitationRecord, InvitedAdmission, Terms};
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
@@ -83,7 +84,7 @@ impl Cluster {
                 Some(chain) => {
                     // A revocation may have arrived while the admission was being written.
                     dirty.mark_admissions();
-                    cx.emit(Effect::Reply { request, reply: Ok(Reply::Admitted { chain }) });
+                    cx.emit(Action::Reply { request, reply: Ok(Reply::Admitted { chain }) });
                 }
                 None => self.admissions.waiting.push((request, peer)),
             }

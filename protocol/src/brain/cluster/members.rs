@@ -1,16 +1,17 @@
-//! Drives the failure detector, and turns its commands into effects and records.
+//! Drives the failure detector, and turns its commands into actions and records.
 
 use super::Cluster;
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::ids::PeerId;
 use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
 use crate::brain::env::{Env, Signal};
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::ledger::verdict::VerdictRecord;
-use crate::membership::{self, Action, Probe};
+use crate::membership::{self, Probe};
 use crate::wire::Message;
 use crate::wire::failover::FailoverMessage;
 
@@ -42,7 +43,7 @@ impl Cluster {
         let peers: Vec<(PeerId, Vec<String>)> = peers.into_iter().map(|peer| (peer, state.addresses(&peer))).collect();
         if self.links.published.as_ref() != Some(&peers) {
             self.links.published = Some(peers.clone());
-            cx.emit(Effect::Links { peers });
+            cx.emit(Action::Links { peers });
         }
     }
 
@@ -62,32 +63,34 @@ impl Cluster {
         let (commands, probes) = env.peers.tick(env.cx.now(), &env.state);
         for command in commands {
             match command {
-                Action::Heartbeat { to, life } => {
+                membership::Action::Heartbeat { to, life } => {
                     let clock = env.peers.stamp(env.cx.now(), &to);
                     env.cx.send(to, Message::Heartbeat { life, clock });
                 }
-                Action::Accuse { subject, life } => {
+                membership::Action::Accuse { subject, life } => {
                     let unreachable_at = env.peers.members().is_unreachable(&subject).then(|| env.majority_now().wall);
                     let value = encode(&VerdictRecord { subject, life, unreachable_at });
                     env.cx.write(Kind::VERDICT, &subject.hex(), Some(value), Urgency::Now);
                 }
-                Action::Withdraw { subject } => env.cx.write(Kind::VERDICT, &subject.hex(), None, Urgency::Ordinary),
-                Action::Slept => {
+                membership::Action::Withdraw { subject } => {
+                    env.cx.write(Kind::VERDICT, &subject.hex(), None, Urgency::Ordinary)
+                }
+                membership::Action::Slept => {
                     env.peers.woke(env.cx.now());
                     self.places.woke();
                     env.signal(Signal::Slept);
                 }
-                Action::Held(_) => env.assignment.members_changed(),
-                Action::Refute { life } => self.refute(env, agent, life),
-                Action::Links(peers) => {
+                membership::Action::Held(_) => env.assignment.members_changed(),
+                membership::Action::Refute { life } => self.refute(env, agent, life),
+                membership::Action::Links(peers) => {
                     self.links.wanted = peers;
                     env.dirty.mark_links();
                 }
-                Action::Changed { peer, state } => {
+                membership::Action::Changed { peer, state } => {
                     self.places.review_soon();
                     member_changed(env, peer, state);
                 }
-                Action::Remember(bytes) => {
+                membership::Action::Remember(bytes) => {
                     let local = Local { key: REMEMBERED.into(), value: Some(bytes) };
                     env.cx.write_local(local, Urgency::Ordinary);
                 }
@@ -95,7 +98,7 @@ impl Cluster {
         }
         for probe in probes {
             match probe {
-                Probe::Link { peer } => env.cx.emit(crate::action::Action::ProbeLink { peer }),
+                Probe::Link { peer } => env.cx.emit(Action::ProbeLink { peer }),
                 Probe::Report { to, subject, life } => env.cx.send(to, FailoverMessage::Unreachable { subject, life }),
             }
         }
@@ -161,7 +164,7 @@ fn publish_members(env: &mut Env) {
         .collect();
     // Removed peers are included, so that they can be told of their removal and nothing else (see `received`).
     let peers = admitted.into_iter().map(|peer| (peer, env.state.addresses(&peer))).collect();
-    env.cx.emit(Effect::Members { peers });
+    env.cx.emit(Action::Members { peers });
 }
 
 /// Lifts the replacement hold on every machine that this peer reaches.

@@ -1,6 +1,6 @@
 //! Cluster membership: which machines and users belong to the cluster, and this machine's own record.
 //!
-//! - `members`: drives the failure detector and turns its commands into effects and records.
+//! - `members`: drives the failure detector and turns its commands into actions and records.
 //! - `admission`: invitations, and the admission of joining machines.
 //! - `expired`: which records about expired tokens and invitations are deleted.
 //! - `machine_record`: this machine's own record, and the requests that change it.

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use super::admission::require_membership;
 use super::revocation::close_admissions;
 use super::tokens::adopt_tokens;
+use crate::action::Action;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{ChangeId, PeerId};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::retention::Retention;
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::change::ClassifiedChange;
 use crate::ledger::index::{Admission, Departure};
 use crate::ledger::record::{Kind, Stored};
@@ -72,7 +73,7 @@ pub(in crate::brain) fn retire(env: &mut Env, retention: &mut Retention, request
         depart(env, retention, request, peer, true, None)
     });
     if let Err(refusal) = result {
-        env.cx.emit(Effect::Reply { request, reply: Err(refusal) });
+        env.cx.emit(Action::Reply { request, reply: Err(refusal) });
     }
 }
 

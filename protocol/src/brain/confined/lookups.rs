@@ -12,12 +12,13 @@ use super::claim_copies::FINISHED_MAX;
 use super::claims::{holders_of, selects};
 use super::exchange::{RUNS_MAX, merge};
 use super::{Confined, HOLDERS_MAX, has_finished};
+use crate::action::Action;
 use crate::base::ids::{AppId, PeerId, rendezvous};
 use crate::base::order::OrderBy;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::state::{ConfinedRun, Stage};
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::framework::Table;
 use crate::membership::State;
 use crate::model::Outcome;
@@ -321,5 +322,5 @@ fn borrow(env: &mut Env, state: &RunState, is_named: bool) {
 }
 
 fn reply(env: &mut Env, request: u64, reply: Result<Reply, RequestError>) {
-    env.cx.emit(Effect::Reply { request, reply });
+    env.cx.emit(Action::Reply { request, reply });
 }

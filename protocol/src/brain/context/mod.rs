@@ -157,14 +157,14 @@ impl Context {
         self.rng.next_u64()
     }
 
-    /// Emits an action without waiting for pending writes. A released `Effect` is converted here.
-    pub(super) fn emit(&mut self, action: impl Into<Action>) {
-        self.out.push(action.into());
+    /// Emits an action without waiting for pending writes.
+    pub(super) fn emit(&mut self, action: Action) {
+        self.out.push(action);
     }
 
     /// Emits several actions without waiting for pending writes.
-    pub(super) fn emit_all(&mut self, actions: impl IntoIterator<Item = impl Into<Action>>) {
-        self.out.extend(actions.into_iter().map(Into::<Action>::into));
+    pub(super) fn emit_all(&mut self, actions: impl IntoIterator<Item = Action>) {
+        self.out.extend(actions);
     }
 
     /// Takes the actions emitted so far.
@@ -300,8 +300,7 @@ impl Context {
     }
 
     /// Emits an action once all writes so far are durable.
-    pub(super) fn hold(&mut self, action: impl Into<Action>) {
-        let action: Action = action.into();
+    pub(super) fn hold(&mut self, action: Action) {
         if self.has(InjectedBug::AnswerTwice) && matches!(action, Action::Reply { .. }) {
             self.emit(action.clone());
         }
@@ -356,10 +355,6 @@ impl Context {
 
 #[cfg(test)]
 impl Context {
-    pub(super) fn take_effects(&mut self) -> Vec<crate::effect::Effect> {
-        crate::effect::Output::effects(self.take_actions())
-    }
-
     pub(super) fn set_now(&mut self, now: Now) {
         self.now = now;
     }

@@ -10,6 +10,7 @@ use rialto_primitives::Backoff;
 use super::layout::GROW_PERCENT;
 use super::users::{Cause, stop_users, unfinished_work, users_of};
 use super::{BUSY_MS, Copies, Demand, log, may_declare};
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::ids::{MoveId, VolumeId};
 use crate::brain::agent::Agent;
@@ -17,7 +18,6 @@ use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::rules::{self, CopyGroup};
 use crate::brain::volumes::{self, volume_limit};
-use crate::effect::Effect;
 use crate::ledger::record::Kind;
 use crate::membership::State;
 use crate::model::copies::Fault;
@@ -87,7 +87,7 @@ impl Attempt {
         self.transfer = Some(id);
         self.job = Some((job, now_ms, None));
         self.progressed_ms = now_ms;
-        env.cx.hold(Effect::Transfer { id, transfer });
+        env.cx.hold(Action::Transfer { id, transfer });
     }
 
     /// Fails if the current wait has lasted too long. `awaited` describes what it is for, if there is one.
@@ -459,7 +459,7 @@ impl Work<'_> {
         let has_snapshots = env.state.index().volumes.snapshots.contains_key(&(self.volume.id, env.cx.me()));
         let (old, is_fresh) = (self.volume, attempt.is_fresh && !has_snapshots);
         volumes::write_volume(env, &Volume { id: record.to, made_at: old.made_at.saturating_sub(1), ..old.clone() });
-        env.cx.hold(Effect::Transfer { id: record.transfer, transfer: Transfer::Cancel });
+        env.cx.hold(Action::Transfer { id: record.transfer, transfer: Transfer::Cancel });
         *attempt = Attempt::default();
         if is_fresh {
             agent.erase_volume(env, &old.id);
@@ -509,7 +509,7 @@ fn has_replicas_down(env: &Env, users: &[&Claim]) -> bool {
 fn abandon(env: &mut Env, id: &VolumeId, attempt: &mut Attempt, record: Conversion, reason: &str, again_at: u64) {
     let phase = ConversionPhase::Failed { reason: bounded_reason(reason), again_at };
     write_conversion(env, id, Some(&Conversion { phase, ..record.clone() }));
-    env.cx.hold(Effect::Transfer { id: record.transfer, transfer: Transfer::Cancel });
+    env.cx.hold(Action::Transfer { id: record.transfer, transfer: Transfer::Cancel });
     *attempt = Attempt::default();
 }
 

@@ -1,10 +1,11 @@
 //! Users' requests about block volumes: promotions, scrubs, and the check of a deploy's sizes.
 
+use crate::action::Action;
 use crate::base::ids::{AppId, PeerId, TaskId, VolumeId};
 use crate::brain::env::Env;
 use crate::brain::rules::CopyGroup;
 use crate::brain::volumes;
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::index::copies::BlockVolume;
 use crate::membership::State;
 use crate::model::access::Scope;
@@ -105,7 +106,7 @@ pub(crate) fn plan_promotion(
 pub(in crate::brain) fn promote(env: &mut Env, request: u64, scope: &Scope, name: &str, accept_data_loss: bool) {
     let (me, stored) = (env.cx.me(), qualify(&scope.namespace, name));
     if let Err(refusal) = plan_promotion(env, &stored, Some(me), accept_data_loss) {
-        return env.cx.emit(Effect::Reply { request, reply: Err(refusal) });
+        return env.cx.emit(Action::Reply { request, reply: Err(refusal) });
     }
     let ties = volumes::ties_of(env, &stored);
     let mut records: Vec<(VolumeId, CopyRecord)> = Vec::new();
@@ -134,7 +135,7 @@ pub(in crate::brain) fn scrub(env: &mut Env, request: u64, scope: &Scope, name: 
             volumes::write_copy(env, &id, &CopyRecord { scrub_at: env.cx.now().wall, ..record });
             env.cx.reply_when_durable(request, Reply::Done);
         }
-        Err(refusal) => env.cx.emit(Effect::Reply { request, reply: Err(refusal) }),
+        Err(refusal) => env.cx.emit(Action::Reply { request, reply: Err(refusal) }),
     }
 }
 

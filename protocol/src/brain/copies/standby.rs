@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Copies;
+use crate::action::Action;
 use crate::base::ids::{AppId, ClaimId, TaskId};
 use crate::brain::agent::Agent;
 use crate::brain::env::Env;
 use crate::brain::rules::revision_of;
-use crate::effect::Effect;
 
 /// The delay before a failed job is repeated, in ms.
 const RETRY_MS: u64 = 120_000;
@@ -40,14 +40,14 @@ impl Jobs {
             let is_settled = |job: &Job| !matches!(job, Job::Failed(again_ms) if *again_ms <= env.cx.now().ms);
             let job = earlier.remove(&key).filter(is_settled).unwrap_or_else(|| {
                 let (job, spec) = (ClaimId(env.cx.draw16()), Arc::new(agent.standby_spec(env, task, service)));
-                env.cx.emit(Effect::Prepare { job, spec });
+                env.cx.emit(Action::Prepare { job, spec });
                 Job::Open(job)
             });
             self.0.insert(key, job);
         }
         for job in earlier.into_values() {
             if let Job::Open(job) = job {
-                env.cx.emit(Effect::Discard { job });
+                env.cx.emit(Action::Discard { job });
             }
         }
     }
@@ -59,7 +59,7 @@ impl Copies {
         let mut jobs = self.standby.0.values_mut().filter(|_| !has_succeeded);
         if let Some(job) = jobs.find(|job| matches!(job, Job::Open(open) if *open == id)) {
             *job = Job::Failed(env.cx.now().ms + RETRY_MS);
-            env.cx.emit(Effect::Discard { job: id });
+            env.cx.emit(Action::Discard { job: id });
         }
     }
 }

@@ -101,7 +101,7 @@ impl Brain {
         self.env.cx.store_all(self.env.state.ledger().numbers(&owner));
     }
 
-    /// Handles a durable commit: adds the records to the ledger, pushes them, and releases the effects that waited.
+    /// Handles a durable commit: adds the records to the ledger, pushes them, and releases the actions that waited.
     pub(super) fn committed(&mut self, commit: u64, signatures: &[Signature]) {
         let Some(durable) = self.env.cx.complete_commit(commit, signatures) else { return };
         let forgotten = self.env.state.insert_own(&durable.stored);

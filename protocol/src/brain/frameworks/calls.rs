@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::Frameworks;
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::env::Env;
 use crate::brain::journals::{self, Deferred, Journals};
 use crate::brain::resources;
 use crate::brain::steward::Steward;
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::framework::limits::{CALL_BYTES_MAX, FRAMEWORKS_MAX};
 use crate::framework::{Admitted, Call, Caller, Op, Outcome, Refusal, Table};
 use crate::ledger::Edit;
@@ -331,7 +332,7 @@ impl Frameworks {
 }
 
 fn reply(env: &mut Env, request: u64, outcome: Outcome) {
-    env.cx.emit(Effect::Reply { request, reply: Ok(Reply::Framework(outcome)) });
+    env.cx.emit(Action::Reply { request, reply: Ok(Reply::Framework(outcome)) });
 }
 
 fn touch(env: &mut Env, journals: &mut Journals, app: &AppId) -> Outcome {

@@ -1,4 +1,4 @@
-//! Creates and spreads each peer's signed clock report. Messages and effects call these reports `Vitals`.
+//! Creates and spreads each peer's signed clock report. Messages and actions call these reports `Vitals`.
 //!
 //! A peer creates a report periodically and when its clock is set. Each hop announces it, and a peer that lacks it
 //! requests it once. Reports are never pushed, because nothing waits for them, and they are never stored on disk.
@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Gossip, gather_ms};
+use crate::action::Action;
 use crate::base::ids::{PeerId, PeerIx};
 use crate::base::time::Now;
 use crate::brain::agent::Agent;
 use crate::brain::context::Context;
 use crate::brain::env::{CLOCK_TOLERANCE_MS, Env, MATURITY_MS_MAX, Peers, maturity_ms};
 use crate::brain::state::State;
-use crate::effect::{BadInput, Effect};
+use crate::effect::BadInput;
 use crate::ledger::clock_report::SignedClockReport;
 use crate::ledger::index::ReceivedClockReport;
 use crate::ledger::record::Signature;
@@ -203,7 +204,7 @@ impl Gossip {
             vitals.set_disk_free(bytes);
         }
         self.vitals.unsigned = Some(vitals.clone());
-        env.cx.emit(Effect::SignVitals { vitals });
+        env.cx.emit(Action::SignVitals { vitals });
     }
 
     pub(in crate::brain) fn report_signed(&mut self, env: &mut Env, counter: u64, signature: Signature) {

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use super::Gossip;
 use super::batch::hold_ms;
+use crate::action::Action;
 use crate::base::ids::PeerId;
 use crate::brain::context::Context;
 use crate::brain::env::{Env, Peers};
 use crate::brain::state::State;
-use crate::effect::Effect;
 use crate::ledger::record::{Frame, Kind, RecordKey, Stored};
 use crate::wire::Message;
 
@@ -71,7 +71,7 @@ impl Gossip {
         let links = tree.eager().chain(tree.lazy().filter(|_| everywhere));
         let links = links.filter(|peer| !by.contains(peer) && *peer != frame.owner);
 
-        cx.emit_all(links.map(|to| Effect::Send { to, message: Message::Frame(frame.clone()) }));
+        cx.emit_all(links.map(|to| Action::Send { to, message: Message::Frame(frame.clone()).into() }));
     }
 
     /// Whether a frame must be forwarded even if the ledger holds its records.

@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 
 use self::fork::Fork;
 use self::witness::Witness;
+use crate::action::Action;
 use crate::base::ids::PeerId;
 use crate::brain::agent::Agent;
 use crate::brain::cluster::Cluster;
@@ -25,7 +26,6 @@ use crate::brain::env::{Env, Standing};
 use crate::brain::gossip::Gossip;
 use crate::brain::repair::Repaired;
 use crate::brain::retention::Retention;
-use crate::effect::Effect;
 use crate::model::hardware::{HardwareRecord, Host};
 use crate::wire::check_in::CheckIn;
 use crate::wire::{Message, PROTOCOL_SAFETY};
@@ -66,7 +66,7 @@ struct Instance {
     fork: Fork,
     /// The executor finished its startup scan while the daemon was held.
     tasks_deferred: bool,
-    /// The value last sent as [`Effect::LockTraffic`].
+    /// The value last sent as [`Action::LockTraffic`].
     lock_traffic: Option<bool>,
     poll_ms: u64,
 }
@@ -176,7 +176,7 @@ impl Identity {
         if let Some(own) = &mut self.own
             && own.lock_traffic.replace(allowed) != Some(allowed)
         {
-            env.cx.emit(Effect::LockTraffic { allowed });
+            env.cx.emit(Action::LockTraffic { allowed });
         }
     }
 }

@@ -20,6 +20,7 @@ mod target;
 
 use std::collections::BTreeMap;
 
+use crate::action::Action;
 use crate::base::ids::MoveId;
 use crate::brain::agent::Agent;
 use crate::brain::context::Context;
@@ -27,7 +28,6 @@ use crate::brain::env::Env;
 use crate::brain::state::{Applied, ClaimChange};
 use crate::brain::steward::Steward;
 pub(crate) use crate::brain::volumes::{family, is_bound, tasks_tied_to};
-use crate::effect::Effect;
 use crate::model::volume_move::{Transfer, TransferReport};
 pub(crate) use target::expected_copy;
 
@@ -95,7 +95,7 @@ impl Moves {
         }
     }
 
-    /// Handles the driver's report about an [`Effect::Transfer`].
+    /// Handles the driver's report about an [`Action::Transfer`].
     pub(super) fn handle_transfer(&mut self, env: &mut Env, id: MoveId, report: TransferReport) {
         match (self.jobs.get_mut(&id), report) {
             (Some(job), TransferReport::Ended(result)) => {
@@ -111,7 +111,7 @@ impl Moves {
         match self.jobs.remove(&id) {
             Some(Job::Ended(_, result)) => return Some(result),
             Some(Job::Running) => {}
-            None => env.cx.hold(Effect::Transfer { id, transfer }),
+            None => env.cx.hold(Action::Transfer { id, transfer }),
         }
         self.jobs.insert(id, Job::Running);
         None

@@ -9,6 +9,7 @@ use super::blocks::{check_copies, copy_progress, has_switched_over};
 use super::destination::{choose_target, unfit_as_target};
 use super::group::{desired_service, group_of, users_of};
 use super::{Moves, REVIEW_MS};
+use crate::action::Action;
 use crate::base::ids::{AppId, ClaimId, MoveId, PeerId, VolumeId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::agent::Agent;
@@ -16,7 +17,7 @@ use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::steward::Steward;
 use crate::brain::{rules, volumes};
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::record::{Kind, RecordKey};
 use crate::market::bidder::LocalClaim;
 use crate::membership::State;
@@ -185,7 +186,7 @@ impl Moves {
         self.outgoing.remove(&id);
         self.deletable_ms.remove(&id);
         volumes::set_phase(env, id, &record, MovePhase::Failed, Some(reason));
-        env.cx.hold(Effect::Transfer { id, transfer: Transfer::Cancel });
+        env.cx.hold(Action::Transfer { id, transfer: Transfer::Cancel });
         let (name, target) = (unqualify(record.name()).1, env.state.machine_name(&record.to));
         let text = format!("volume {name} did not move to {target}: {}", bounded_reason(reason));
         env.note_in(record.namespace(), "volume", name, text);
@@ -322,7 +323,7 @@ impl Moves {
         let now = env.cx.now().ms;
         self.outgoing.entry(id).and_modify(|outgoing| outgoing.pass_ms = Some(now));
         let volumes = record.plain().map(|volume| volume.id).collect();
-        env.cx.hold(Effect::Transfer { id, transfer: Transfer::Copy { to: record.to, volumes, is_last } });
+        env.cx.hold(Action::Transfer { id, transfer: Transfer::Copy { to: record.to, volumes, is_last } });
     }
 
     /// Handles the driver's report about a pass.
@@ -349,7 +350,7 @@ impl Moves {
             self.outgoing.remove(&id);
             self.deletable_ms.insert(id, now);
             volumes::set_phase(env, id, &record, MovePhase::HandedOver, None);
-            env.cx.hold(Effect::Transfer { id, transfer: Transfer::Cancel });
+            env.cx.hold(Action::Transfer { id, transfer: Transfer::Cancel });
         }
     }
 

@@ -27,6 +27,7 @@ use self::features::{exclude_older_peers, with_supported_features};
 use self::images::with_digests;
 use self::isolation::check_isolation;
 use self::shipped::check_shipped;
+use crate::action::Action;
 use crate::api::listed;
 use crate::base::codec::{MESSAGE_BYTES_MAX, decode, encode};
 use crate::base::ids::{AppId, ChangeId, PeerId};
@@ -37,7 +38,7 @@ use crate::brain::edits::Purpose;
 use crate::brain::env::{Env, Signal};
 use crate::brain::gossip::Gossip;
 use crate::brain::{copies, edits, resources, steward};
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::budget::{CHANGED_BYTES_MAX, HELD_BYTES_MAX};
 use crate::ledger::change::change_id;
 use crate::ledger::document::{ChangeValue, EditorId};
@@ -117,7 +118,7 @@ impl Requests {
         self.pending = pending;
 
         for PendingChange { request, app, copies, .. } in done {
-            cx.emit(Effect::Reply { request, reply: Ok(Reply::Changed { app, copies, changed: true }) });
+            cx.emit(Action::Reply { request, reply: Ok(Reply::Changed { app, copies, changed: true }) });
         }
 
         // The local write is slower than the timeout. Reply once it is durable.
@@ -249,7 +250,7 @@ impl Requests {
                 .find(|app| env.state.is_made(app, &origin.change))
                 .cloned();
             let app = gone.ok_or_else(|| RequestError::NotFound(format!("app {name}")))?;
-            env.cx.emit(Effect::Reply {
+            env.cx.emit(Action::Reply {
                 request: origin.request,
                 reply: Ok(Reply::Changed { app, copies: 1, changed: false }),
             });
@@ -312,7 +313,7 @@ impl Requests {
 
         if env.cx.has(InjectedBug::AnswerEarly) {
             let reply = Ok(Reply::Changed { app, copies: 3, changed: true });
-            env.cx.emit(Effect::Reply { request, reply });
+            env.cx.emit(Action::Reply { request, reply });
             return Ok(());
         }
 

@@ -3,9 +3,10 @@
 use super::isolation::take_write_share;
 use super::rollout::{known, known_service};
 use super::{Origin, Requests, with_times};
+use crate::action::Action;
 use crate::brain::edits::{self, Purpose};
 use crate::brain::env::Env;
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::event::ServiceAction;
 use crate::ledger::Edit;
 use crate::model::AppSpec;
@@ -33,7 +34,7 @@ impl Requests {
             result
         });
         if let Err(refusal) = result {
-            env.cx.emit(Effect::Reply { request: origin.request, reply: Err(refusal) });
+            env.cx.emit(Action::Reply { request: origin.request, reply: Err(refusal) });
         }
     }
 

@@ -1,11 +1,12 @@
 //! Records the attempts to back up this machine's volumes.
 
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::order::OrderBy;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::volumes;
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::model::backup_record::{BackupEvent, BackupRecord};
 use crate::model::namespace::unqualify;
@@ -17,7 +18,7 @@ const ORPHANS_MAX: usize = 256;
 pub(in crate::brain) fn note_backup(env: &mut Env, request: u64, name: &str, event: BackupEvent) {
     match write(env, name, event) {
         Ok(()) => env.cx.reply_when_durable(request, Reply::Done),
-        Err(refusal) => env.cx.emit(Effect::Reply { request, reply: Err(refusal) }),
+        Err(refusal) => env.cx.emit(Action::Reply { request, reply: Err(refusal) }),
     }
 }
 

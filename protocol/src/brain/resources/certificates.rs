@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::time::rfc3339;
 use crate::brain::context::Urgency;
 use crate::brain::env::{Duty, Env};
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::membership::State;
 use crate::model::certificate::{
@@ -49,11 +50,11 @@ pub(in crate::brain) fn change_certificates(env: &mut Env, request: u64, change:
         CertificateChange::Inspected(all) => {
             env.inspections = all;
             // Nothing is written, so a full disk must not delay the reply.
-            return env.cx.emit(Effect::Reply { request, reply: Ok(Reply::Done) });
+            return env.cx.emit(Action::Reply { request, reply: Ok(Reply::Done) });
         }
         CertificateChange::Set { user, policy } => {
             if let Err(refusal) = set(env, &user, policy) {
-                return env.cx.emit(Effect::Reply { request, reply: Err(refusal) });
+                return env.cx.emit(Action::Reply { request, reply: Err(refusal) });
             }
         }
         CertificateChange::CanAnswer(types) => {
@@ -88,7 +89,7 @@ pub(in crate::brain) fn change_certificates(env: &mut Env, request: u64, change:
         }
         CertificateChange::Renew { user, namespace, hosts } => {
             if let Err(refusal) = renew(env, &user, &namespace, &hosts) {
-                return env.cx.emit(Effect::Reply { request, reply: Err(refusal) });
+                return env.cx.emit(Action::Reply { request, reply: Err(refusal) });
             }
         }
         CertificateChange::InUse(secrets) => {

@@ -1,9 +1,10 @@
 //! Writes the records of the cluster's scheduled backup, and those of the recoveries of awaited volumes.
 
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::model::cluster_backup::{
     BackupChange, ClusterBackupPolicy, FEATURE, Failure, Recovery, Running, Runs, Saved, Setting, Success,
@@ -15,7 +16,7 @@ use crate::wire::PROTOCOL_POOL;
 pub(in crate::brain) fn change_backups(env: &mut Env, request: u64, at: u64, change: BackupChange) {
     match apply(env, at, change) {
         Ok(()) => env.cx.reply_when_durable(request, Reply::Done),
-        Err(refusal) => env.cx.emit(Effect::Reply { request, reply: Err(refusal) }),
+        Err(refusal) => env.cx.emit(Action::Reply { request, reply: Err(refusal) }),
     }
 }
 

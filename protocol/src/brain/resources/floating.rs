@@ -2,10 +2,11 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::model::Ranges;
 use crate::model::floating::{ADDRESSES_MAX, FEATURE, FloatingChange, Listing, Report, address_fault};
@@ -19,13 +20,13 @@ pub(in crate::brain) fn change_floating(env: &mut Env, request: u64, address: Ip
         FloatingChange::Report(report) => {
             // A full disk must not keep the holder from renewing the address.
             write_report(env, address, report);
-            return env.cx.emit(Effect::Reply { request, reply: Ok(Reply::Done) });
+            return env.cx.emit(Action::Reply { request, reply: Ok(Reply::Done) });
         }
         _ => unreachable!(),
     };
     match result {
         Ok(()) => env.cx.reply_when_durable(request, Reply::Done),
-        Err(refusal) => env.cx.emit(Effect::Reply { request, reply: Err(refusal) }),
+        Err(refusal) => env.cx.emit(Action::Reply { request, reply: Err(refusal) }),
     }
 }
 

@@ -1,9 +1,10 @@
 //! Writes the records of machine pools.
 
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::model::machine_pool::{FEATURE, POOLS_MAX, Pool, PoolChange, PoolReport, PoolSpec, Stage};
 use crate::wire::PROTOCOL_POOL;
@@ -33,7 +34,7 @@ pub(in crate::brain) fn change_pool(env: &mut Env, request: u64, name: &str, cha
     };
     match result {
         Ok(()) => env.cx.reply_when_durable(request, Reply::Done),
-        Err(refusal) => env.cx.emit(Effect::Reply { request, reply: Err(refusal) }),
+        Err(refusal) => env.cx.emit(Action::Reply { request, reply: Err(refusal) }),
     }
 }
 

@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 
 use super::awaited::settle_awaited;
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::ids::{PeerId, VolumeId};
 use crate::brain::agent::Agent;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::volumes::{self, volume_limit};
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::index::copies::BlockVolume;
 use crate::ledger::record::Kind;
 use crate::membership::State;
@@ -39,7 +40,7 @@ pub(in crate::brain) fn volume_restored(
     };
     let replaced = match recorded {
         Ok(replaced) => replaced,
-        Err(refusal) => return env.cx.emit(Effect::Reply { request, reply: Err(refusal) }),
+        Err(refusal) => return env.cx.emit(Action::Reply { request, reply: Err(refusal) }),
     };
     env.cx.set_user(Some(scope.user.clone()));
     settle_awaited(env, &stored);

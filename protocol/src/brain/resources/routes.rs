@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::ids::AppId;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::state::routes::Contender;
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::model::ports::HostPorts;
 use crate::model::route::{AUTO, Route, RouteHistory, RouteRefusal, RouteSettingsChange, SettingsRecord};
@@ -30,7 +31,7 @@ const PASSTHROUGH: &str = "`x-rialto: {routes: [{host: NAME, port: 80, passthrou
 pub(in crate::brain) fn change_route_settings(env: &mut Env, request: u64, user: &str, change: RouteSettingsChange) {
     match write_settings(env, user, change) {
         Ok(()) => env.cx.reply_when_durable(request, Reply::Done),
-        Err(refusal) => env.cx.emit(Effect::Reply { request, reply: Err(refusal) }),
+        Err(refusal) => env.cx.emit(Action::Reply { request, reply: Err(refusal) }),
     }
 }
 

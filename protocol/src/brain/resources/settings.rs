@@ -5,10 +5,11 @@
 //! - The brain replicates settings and reports without reading their values. A setting ends with its namespace, and a
 //!   removal outlasts the values that it replaces.
 
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::index::settings::{Owners, winner};
 use crate::ledger::record::Kind;
 use crate::model::setting::{CLUSTER, Entry, SettingChange, VALUE_BYTES_MAX, key, scope_and_name};
@@ -28,7 +29,7 @@ pub(in crate::brain) fn change_setting(env: &mut Env, request: u64, change: &Set
     match result {
         // A full disk must not keep a machine from reporting.
         Ok(()) if change.user.is_some() => env.cx.reply_when_durable(request, Reply::Done),
-        result => env.cx.emit(Effect::Reply { request, reply: result.map(|()| Reply::Done) }),
+        result => env.cx.emit(Action::Reply { request, reply: result.map(|()| Reply::Done) }),
     }
 }
 

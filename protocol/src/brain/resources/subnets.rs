@@ -17,6 +17,7 @@ use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
 use super::ResourceState;
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::ids::AppId;
 use crate::base::injected_bug::InjectedBug;
@@ -24,7 +25,7 @@ use crate::brain::agent::Agent;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::env::Env;
 use crate::brain::state::{OVERFLOW_FEATURE, State};
-use crate::effect::{Effect, Reply, RequestError};
+use crate::effect::{Reply, RequestError};
 use crate::ledger::record::Kind;
 use crate::market::bidder::PORTS;
 use crate::model::app::NAMESPACE;
@@ -48,7 +49,7 @@ impl ResourceState {
     ) -> Result<(), RequestError> {
         self.overflow = setting;
         env.dirty.mark_subnets();
-        env.cx.emit(Effect::Reply { request, reply: Ok(Reply::Done) });
+        env.cx.emit(Action::Reply { request, reply: Ok(Reply::Done) });
         Ok(())
     }
 

@@ -137,7 +137,7 @@ impl State {
         Some(Applied::RouteSettings)
     }
 
-    /// See [`crate::Input::IgnoreHostOwners`].
+    /// See [`crate::Trigger::IgnoreHostOwners`].
     pub(in crate::brain) fn ignore_host_owners(&mut self) {
         Arc::make_mut(&mut self.routes).ignores_owners = true;
     }

@@ -6,11 +6,11 @@ use super::Steward;
 use super::auctions::lost_after_ms;
 use super::frameworks::framework_award_answered;
 use super::status::log_placement;
+use crate::action::Action;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::brain::env::Env;
 use crate::brain::journals::Journals;
 use crate::brain::{rules, volumes};
-use crate::effect::Effect;
 use crate::market::auction::{AWARD_RETRY_MS, Outstanding};
 use crate::membership::{Loss, State};
 use crate::model::app::SERVICE_LOST_AFTER_MS;
@@ -54,7 +54,7 @@ impl Steward {
         let message = Message::Award(award.clone());
         match award.container.mounts.has_named() {
             // The machine needs the change that defines the service, so that change must be durable first.
-            true => env.cx.hold(Effect::Send { to: machine, message }),
+            true => env.cx.hold(Action::Send { to: machine, message: message.into() }),
             false => env.cx.send(machine, message),
         }
         if award.container.mounts.has_named() && env.state.can_sleep(app, service) {

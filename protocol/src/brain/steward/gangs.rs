@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::{RESEND_MS, Steward};
+use crate::action::Action;
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::brain::context::Context;
 use crate::brain::env::Env;
 use crate::brain::rules::NO_SLOTS;
-use crate::effect::Effect;
 use crate::ledger::index::ClaimEntry;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::membership::Loss;
@@ -54,7 +54,7 @@ impl Steward {
         for (to, members) in by_machine {
             let body = Body::Go { members, addresses: addresses.clone() };
             let message = Message::Framework(Box::new(build!(FrameworkMessage { app: app.clone(), body })));
-            env.cx.hold(Effect::Send { to, message });
+            env.cx.hold(Action::Send { to, message: message.into() });
         }
     }
 

@@ -78,6 +78,7 @@ use rialto_primitives::Backoff;
 use self::migration::Migration;
 use self::pacing::{Lanes, Place, StopQuota};
 use self::service_state::{ServiceState, inherit_service_states};
+use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::base::order::OrderBy;
@@ -89,7 +90,6 @@ use crate::brain::retention::{self, Retention};
 use crate::brain::rules::Hold;
 use crate::brain::state::{Applied, ClaimChange};
 use crate::brain::timers::Timers;
-use crate::effect::Effect;
 use crate::ledger::index::Stewardship;
 use crate::ledger::record::Kind;
 use crate::market::auction::{Auction, Outstanding};
@@ -309,7 +309,7 @@ impl Steward {
         }
         stewarded.sent.insert(key, again);
         // This machine's own claims, on which the command may be based, may not be durable yet.
-        cx.hold(Effect::Send { to: owner, message });
+        cx.hold(Action::Send { to: owner, message: message.into() });
     }
 
     pub(super) fn tick(&mut self, env: &mut Env, retention: &mut Retention, journals: &mut Journals) {

@@ -27,11 +27,11 @@ use serde::{Deserialize, Serialize};
 use self::gate::Usage;
 use super::Agent;
 use super::machine::drains;
+use crate::action::Action;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{BidId, ClaimId, PeerId};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
-use crate::effect::Effect;
 use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::membership::State;
@@ -332,10 +332,10 @@ impl Agent {
             Operation::Forfeit(batch)
         };
         // A return must be durable here before the lock group can grant the same rights to another machine.
-        env.cx.hold(Effect::Rights { request: RightsRequest::new(namespace, operation) });
+        env.cx.hold(Action::Rights { request: RightsRequest::new(namespace, operation) });
     }
 
-    /// Handles the result of [`Effect::Rights`].
+    /// Handles the result of [`Action::Rights`].
     pub(in crate::brain) fn handle_rights(
         &mut self,
         env: &mut Env,
