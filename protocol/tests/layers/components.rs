@@ -3,7 +3,7 @@
 //! To call a component, code must name its type or its module. A module that names only earlier modules therefore calls
 //! only those, as long as it adds no methods to their types. Unit tests are exempt, because they build a whole brain.
 
-use crate::source::{Sources, expand, sources, tokenize};
+use crate::source::{Sources, expand, sources, tokenize, without_tests};
 
 /// The modules of `brain` that must not name `Brain`, lowest layer first.
 const COMPONENTS: &[&str] = &[
@@ -40,12 +40,6 @@ const DATA: &[&str] = &["Config", "Restored"];
 
 /// The methods of `Brain` plus the other functions that take one. Lower it when you can, and never raise it.
 const BRAIN_FUNCTIONS_MAX: usize = 57;
-
-/// The files that are no tests, each without its test module.
-fn without_tests(sources: &Sources) -> impl Iterator<Item = (&str, &str)> {
-    let files = sources.iter().filter(|(file, _)| !file.ends_with("tests.rs") && !file.ends_with("test_support.rs"));
-    files.map(|(file, text)| (file.as_str(), text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()))
-}
 
 /// The segments of a file's path below `brain`, such as `["agent", "claims"]`.
 fn place_in_brain(file: &str) -> Option<Vec<&str>> {

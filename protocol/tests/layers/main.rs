@@ -3,12 +3,14 @@
 //! The modules form the ordered list [`LAYERS`], and a module may refer only to modules that come before it. The test
 //! scans the source text, including unit tests and re-exports. It ignores comments, so documentation may link anywhere.
 //!
-//! [`components`] applies the same rule inside the module `brain`.
+//! [`components`] applies the same rule inside the module `brain`. [`released`] keeps the released inputs and outputs
+//! out of the working code.
 
 // The crate's ban on file access protects the deterministic core. This test only reads its source.
 #![allow(clippy::disallowed_methods)]
 
 mod components;
+mod released;
 mod source;
 
 use std::collections::BTreeMap;

@@ -120,3 +120,9 @@ fn read_sources(root: &Path, directory: &Path, sources: &mut Sources) {
         }
     }
 }
+
+/// The files that are no tests, each without its test module.
+pub fn without_tests(sources: &Sources) -> impl Iterator<Item = (&str, &str)> {
+    let files = sources.iter().filter(|(file, _)| !file.ends_with("tests.rs") && !file.ends_with("test_support.rs"));
+    files.map(|(file, text)| (file.as_str(), text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()))
+}
