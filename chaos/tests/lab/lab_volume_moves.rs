@@ -139,6 +139,10 @@ fn a_cancelled_or_broken_move_leaves_the_data_intact() {
     assert!(reason.contains("cannot be reached") || reason.contains("the connection was lost"), "{reason}");
     lab.heal().unwrap();
     assert_eq!(expect_on(&lab, source), "", "the task was never stopped");
+    // A target that still takes the source for dead refuses the next move.
+    for machine in lab.machines() {
+        machine.sees(3, 3 * TIMEOUT).unwrap();
+    }
 
     let id = start_copy(&lab, third, target);
     lab.die(source).unwrap();
