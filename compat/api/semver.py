@@ -26,7 +26,13 @@ _ALLOWED_LINTS = re.compile(
 )
 # Libraries whose modules have moved to another crate since a release, under the same names. The tool compares them with
 # that crate too.
-_MOVED_TO = {("293ea295", "rialto_protocol"): "rialto_data", ("293ea295", "rialto_operations"): "rialto_data"}
+_MOVED_TO = {
+    ("5dfb702c", "rialto_node"): "rialto_node_peer",
+    ("293ea295", "rialto_node"): "rialto_node_peer",
+    ("293ea295", "rialto_operations"): "rialto_data",
+    ("293ea295", "rialto_protocol"): "rialto_data",
+    ("bb2a02a6", "rialto_node"): "rialto_node_peer",
+}
 
 
 class Finding(NamedTuple):

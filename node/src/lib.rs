@@ -1,6 +1,7 @@
 //! Internal: what this crate adds after version 0.1.3 may change in any release.
 //!
-//! The Rialto daemon, `rialtod`: runs the protocol on a real machine.
+//! The library of the Rialto daemon, `rialtod`: runs the protocol on a real machine.
+//! The crate `rialto-node` re-exports these modules under their released paths.
 //!
 //! Start with [`peer`], which assembles the other modules, and [`driver`], which runs the brain.
 //!
@@ -11,7 +12,7 @@
 //! | [`machine`] | The host's capacity, addresses and load |
 //! | `foresee` | Forecasts for the dashboard, in a child process |
 //!
-//! The crates `rialto-node-*` implement the other modules, which re-export their released items:
+//! The crates in `node/*` implement the other modules, which re-export their released items:
 //!
 //! | Module | Purpose |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The released paths of the items that the `rialto-node-*` crates define.
+//! The released paths of the items that the crates in `node/*` define.
 //!
 //! Those crates are internal and may change freely, except for the items named here. A glob would publish all their
 //! items. A method that only another of those crates needs is `#[doc(hidden)]`, and is not part of the interface.

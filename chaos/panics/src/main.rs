@@ -2,7 +2,7 @@
 //!
 //! Each datagram to the socket `DATA.panics`, beside the data directory, is the name of a worker.
 
-#[path = "../../../node/src/main.rs"]
+#[path = "../../../rialtod/src/main.rs"]
 mod rialtod;
 
 use std::os::unix::net::UnixDatagram;

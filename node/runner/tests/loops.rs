@@ -117,6 +117,7 @@ fn daemon() -> Sources {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut sources = Sources::new();
     read_sources(&root, "node", &mut sources);
+    read_sources(&root, "rialtod", &mut sources);
     read_sources(&root, "locks/service", &mut sources);
     sources.retain(|path, _| !path.starts_with("node/runner/"));
     sources

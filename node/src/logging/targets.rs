@@ -4,12 +4,13 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 /// Each module and its released target. A module comes before the crate that contains it.
-const TARGETS: [(&str, &str); 35] = [
+const TARGETS: [(&str, &str); 36] = [
     ("rialto_node_api::backup", "rialto_node::backup"),
     ("rialto_node_api::certificates", "rialto_node::certificates"),
     ("rialto_node_api", "rialto_node::api"),
     ("rialto_node_base::sys", "rialto_node::executor::sys"),
     ("rialto_node_base", "rialto_node"),
+    ("rialto_node_peer", "rialto_node"),
     ("rialto_node_backups", "rialto_node::backups"),
     ("rialto_node_block", "rialto_node::block"),
     ("rialto_node_mirror", "rialto_node::mirror"),
@@ -90,7 +91,7 @@ mod tests {
         let subscriber = tracing_subscriber::registry().with(filter(text).unwrap());
         let passing = tracing::subscriber::with_default(subscriber, || {
             passing![
-                "rialto_node::peer",
+                "rialto_node_peer::peer",
                 "rialto_node_base::identity",
                 "rialto_node_driver::perform",
                 "rialto_node_driver::store::log",
@@ -114,6 +115,7 @@ mod tests {
             ("rialto_node::mesh::hello=debug", "mesh::hello"),
             ("rialto_node::mesh::swarm=debug", ""),
             ("rialto_node::identity", "identity"),
+            ("rialto_node::peer=debug", "peer"),
             ("warn,rialto_node::driver=debug", "driver::perform"),
             ("rialto_node::store=debug,rialto_node::driver=off", "store::log"),
             ("rialto_node::executor=debug", "executor::daemon executor::images::pull"),
@@ -127,6 +129,8 @@ mod tests {
 
     #[test]
     fn every_crate_of_the_daemon_has_a_released_target() {
+        assert_eq!(released(module_path!()), "rialto_node::logging::targets::tests");
+
         for entry in std::fs::read_dir(env!("CARGO_MANIFEST_DIR")).unwrap().flatten() {
             if entry.path().join("Cargo.toml").exists() {
                 let module = format!("rialto_node_{}::module", entry.file_name().display());

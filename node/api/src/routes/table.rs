@@ -33,7 +33,7 @@ pub(super) const CLUSTER: Access = Access::Cluster;
 /// The usual JSON response.
 pub(super) type Reply<T> = Json<Envelope<T>>;
 
-/// Returns all routes. Each also needs a row in the access test, `node/tests/peer/api/access.rs`.
+/// Returns all routes. Each also needs a row in the access test, `rialtod/tests/peer/api/access.rs`.
 pub fn sections() -> Vec<Section> {
     vec![
         cluster_routes(),
