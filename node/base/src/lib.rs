@@ -11,6 +11,7 @@
 //! | [`pool`], [`json`] | Limited capacity that namespaces share; a bound on untrusted JSON |
 //! | [`instruments`] | The counters and histograms behind the metrics |
 //! | [`background`] | Starting tokio tasks with little generated code |
+//! | [`released`] | The released form of the driver's port for tasks |
 
 pub mod background;
 pub mod host;
@@ -20,6 +21,7 @@ pub mod invitation;
 pub mod json;
 pub mod labels;
 pub mod pool;
+pub mod released;
 pub mod reserve;
 pub mod sealing;
 pub mod sys;

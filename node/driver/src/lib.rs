@@ -13,8 +13,7 @@
 //! [`ports`] defines the outputs and `perform` dispatches actions to them. `pending` tracks requests, `changes`
 //! notifies watchers, [`counters`] counts rejected input, [`clock`] reads the time, and `wait` blocks the thread.
 //!
-//! `released` converts the released ports to the current ones, and `executor_port` implements the released port for
-//! tasks with the executor.
+//! `released` converts the released ports to the current ones.
 //!
 //! Other threads reach the brain through [`handle`], and follow it through [`updates`] and [`events`]. [`store`] keeps the
 //! ledger on disk.
@@ -23,7 +22,6 @@ mod changes;
 pub mod clock;
 pub mod counters;
 pub mod events;
-mod executor_port;
 pub mod handle;
 mod pending;
 mod perform;

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+pub use rialto_node_base::released::Tasks;
 use rialto_protocol::base::ids::{ClaimId, MoveId, PeerId, VolumeId};
 use rialto_protocol::lease::Need;
 use rialto_protocol::ledger::record::Frame;
@@ -20,7 +21,7 @@ use tokio::sync::oneshot;
 
 use super::counters::Counters;
 use crate::events::EventLog;
-pub use crate::released::{Leases, Network, Ports, Tasks};
+pub use crate::released::{Leases, Network, Ports};
 use crate::store::Sign;
 
 /// Sends messages to other peers. Calls never block; a message that cannot be sent soon is dropped and counted.

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use rialto_node_base::released::Tasks;
 use rialto_protocol::base::ids::{ClaimId, MoveId, PeerId, VolumeId};
 use rialto_protocol::lease::Need;
 use rialto_protocol::ledger::record::Frame;
@@ -46,30 +47,6 @@ pub trait Network: Send {
     }
     /// Dials a member at exactly this address. Returns the channel for the result, or `None` if it cannot.
     fn prove(&self, _peer: PeerId, _address: SocketAddr, _is_older: bool) -> Option<oneshot::Receiver<Proof>> {
-        None
-    }
-}
-
-/// Starts and stops tasks. Calls never block; results arrive as events.
-pub trait Tasks: Send + Sync {
-    fn start(&self, claim: ClaimId, spec: Arc<TaskSpec>);
-    fn stop(&self, claim: ClaimId, grace_ms: u64);
-    fn forget(&self, claim: ClaimId);
-
-    /// Obtains a task's image, secrets and mounts without starting it. Returns the channel for the result, or `None` if
-    /// there is nothing to obtain.
-    fn prepare(&self, _job: ClaimId, _spec: Arc<TaskSpec>) -> Option<oneshot::Receiver<Result<(), String>>> {
-        None
-    }
-
-    /// Cancels a preparation, or releases its image.
-    fn discard(&self, _job: ClaimId) {}
-
-    /// Changes the CPU reservation and the limits of a task without restarting it.
-    fn resize(&self, _claim: ClaimId, _cpu_millis: u64, _limits: Resources) {}
-
-    /// Returns a channel that resolves once no proxy is connected to these ports of a task, or `None` if none can be.
-    fn await_requests(&self, _claim: ClaimId, _ports: Vec<u16>) -> Option<oneshot::Receiver<()>> {
         None
     }
 }

@@ -30,6 +30,7 @@
 //! | `shim` | `rialtod shim` | Owns one container; see [`shim_main`]. A fork server starts these processes |
 //! | `enter` | `rialtod enter` | Serves one exec or copy session; see [`enter_main`] |
 //! | `daemon` | daemon | Supervises shims; implements [`Executor`] |
+//! | `released` | daemon | Implements the released form of the driver's port for tasks |
 //!
 //! # Files in `DATA/executor`
 //!
@@ -48,6 +49,7 @@
 mod daemon;
 mod enter;
 mod oci;
+mod released;
 mod shim;
 
 pub use daemon::block_volumes::BlockVolumes;

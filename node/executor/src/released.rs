@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use rialto_node_executor::{Command, Executor};
-use rialto_protocol::base::ids::ClaimId;
-use rialto_protocol::model::{Resources, TaskSpec};
+use rialto_data::base::ids::ClaimId;
+use rialto_data::model::{Resources, TaskSpec};
+use rialto_node_base::released::Tasks;
 use tokio::sync::oneshot;
 
-use crate::ports::Tasks;
+use crate::{Command, Executor};
 
 impl Tasks for Executor {
     fn start(&self, claim: ClaimId, spec: Arc<TaskSpec>) {
