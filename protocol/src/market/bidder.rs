@@ -6,13 +6,15 @@
 //! The submodule `capacity` checks and reserves resources, `claims` tracks this machine's claims, `earmarks` sets
 //! capacity aside for replacements, `reclaim` reserves what other namespaces hold, and `ports` allocates addresses
 //! and ports. `measured` keeps bids out of the capacity that is in use without a reservation.
-//! `hold` keeps capacity for a starving service.
+//! `hold` keeps capacity for a starving service. `invariants` checks the accounting in debug builds.
 
 mod capacity;
 mod claims;
 mod earmarks;
 mod gpus;
 mod hold;
+#[cfg(debug_assertions)]
+mod invariants;
 mod measured;
 mod ports;
 mod reclaim;
@@ -260,12 +262,16 @@ impl Bidder {
                 Some(free) => Some(free),
             };
             if let Some(reservation) = reservation {
+                #[cfg(debug_assertions)]
+                self.assert_fits(&reservation, most, &taken);
                 return self.bid_with(reservation, images, bid);
             }
         }
 
         if may_fit_later() && self.waiting.len() < WAITING_MAX {
             self.waiting.push_back(Waiting { steward, solicit: solicit.clone(), until_ms });
+            #[cfg(debug_assertions)]
+            self.assert_open_bids();
             return BidResponse::Later;
         }
         decline(DeclineReason::Full(self.shortage(&taken, &solicit.need)))
@@ -297,6 +303,8 @@ impl Bidder {
         if existed {
             self.offered.remove(bid);
             self.recount_reserved();
+            #[cfg(debug_assertions)]
+            self.assert_open_bids();
         }
         existed
     }

@@ -156,6 +156,8 @@ impl Agent {
 
     /// Releases the resources of a claim that has ended, and retries the work that waited for them.
     pub(super) fn end(&mut self, env: &mut Env, claim: &Claim) {
+        debug_assert!(claim.state.has_ended(), "a claim keeps its resources until it has ended");
+
         let freed = self.bidder.ended(&claim.id);
         self.order.held.remove(&claim.id);
         self.awaited.remove(&claim.id);

@@ -77,6 +77,9 @@ impl Bidder {
             }
         }
         self.recount_inherited();
+
+        #[cfg(debug_assertions)]
+        self.assert_open_bids();
     }
 
     /// Restores one of this machine's claims from the store.
@@ -131,10 +134,14 @@ impl Bidder {
         }
         let before: Vec<ClaimId> = self.successors.iter().copied().collect();
         self.recount_inherited();
-        before
+        let unblocked: Vec<ClaimId> = before
             .into_iter()
             .filter(|successor| !self.successors.contains(successor) && self.may_start(successor))
-            .collect()
+            .collect();
+
+        #[cfg(debug_assertions)]
+        self.assert_victims_ended(&unblocked);
+        unblocked
     }
 
     /// Whether an accepted claim can start: it waits neither for its gang nor for its victims.

@@ -84,6 +84,8 @@ impl Bidder {
         let response = BidResponse::Bid(bid_of(&reservation, bid, images));
         self.reservations.insert(bid, reservation);
         self.recount_reserved();
+        #[cfg(debug_assertions)]
+        self.assert_open_bids();
         response
     }
 
