@@ -22,6 +22,8 @@ pub mod floating;
 mod gateways;
 #[doc(hidden)]
 pub mod images;
+#[cfg(debug_assertions)]
+mod invariants;
 #[doc(hidden)]
 pub mod invitations;
 mod machine_pools;
@@ -387,6 +389,9 @@ impl LedgerIndex {
             }
         }
         waits.into_iter().for_each(|(rank, service)| self.enqueue((rank, app.clone(), service, owner)));
+
+        #[cfg(debug_assertions)]
+        self.assert_queued(owner, &app);
     }
 
     fn enqueue(&mut self, entry: Queued) {
@@ -440,6 +445,9 @@ impl LedgerIndex {
         self.count_site(&owner, -1);
         self.machines.insert(owner, machine);
         self.count_site(&owner, 1);
+
+        #[cfg(debug_assertions)]
+        self.assert_member(&owner);
     }
 
     fn leave_subnet(&mut self, peer: &PeerId) {
@@ -468,7 +476,11 @@ impl LedgerIndex {
         self.count_site(&departure.peer, -1);
         let held = self.departed.entry(departure.peer).or_default();
         *held = held.iter().chain(&departure.last).min().copied();
-        *held
+        let last = *held;
+
+        #[cfg(debug_assertions)]
+        self.assert_member(&departure.peer);
+        last
     }
 
     /// Indexes a claim, or removes it if `claim` is `None`. Returns its app.
@@ -490,6 +502,8 @@ impl LedgerIndex {
         self.account(owner, id, before.as_deref(), claim.as_ref(), shared);
         if let Some(before) = &before {
             self.remove(owner, before);
+            #[cfg(debug_assertions)]
+            self.assert_pruned(&before.task);
         }
         let Some(claim) = claim else { return before.map(|before| before.task.app.clone()) };
         if !claim.state.has_ended() {
@@ -504,6 +518,9 @@ impl LedgerIndex {
         entries.reserve_exact(1);
         let ended_ms = if claim.state.has_ended() { now_ms } else { 0 };
         entries.push(ClaimEntry { owner, claim: claim.clone(), ended_ms });
+
+        #[cfg(debug_assertions)]
+        self.assert_indexed(owner, &id, &claim);
         Some(app.clone())
     }
 

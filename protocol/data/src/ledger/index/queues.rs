@@ -21,6 +21,11 @@ impl NamespaceQueues {
         }
     }
 
+    #[cfg(debug_assertions)]
+    pub(super) fn contains(&self, entry: &Queued) -> bool {
+        self.0.get(&entry.1.namespace).is_some_and(|queue| queue.contains(entry))
+    }
+
     /// The namespaces that have pending services.
     pub fn namespaces(&self) -> impl ExactSizeIterator<Item = &String> {
         self.0.keys()
