@@ -2,8 +2,10 @@
 //! the ledger.
 //!
 //! A pass evaluates the service's own slots, then those of its runs, and stops the claims that belong to neither.
-//! `revision` then decides which outdated tasks to replace.
+//! `revision` then decides which outdated tasks to replace. In debug builds, `invariants` checks the finished plan.
 
+#[cfg(debug_assertions)]
+mod invariants;
 mod revision;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -206,6 +208,9 @@ pub(crate) fn reconcile_with(
 
     pass.time_replacements(&mut plan);
     hold_back(&work, count, &mut plan);
+
+    #[cfg(debug_assertions)]
+    invariants::assert_plan(&work, claims, &plan);
     plan
 }
 
