@@ -19,7 +19,7 @@ pub(crate) struct Flushes {
     /// The number of the last flush.
     pub last: u64,
     /// The last flush that this copy's disk has synced.
-    synced: u64,
+    pub synced: u64,
     running_since: Option<u64>,
 }
 

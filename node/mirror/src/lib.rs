@@ -17,6 +17,8 @@ mod flushes;
 mod follower;
 mod front;
 mod injected_bug;
+#[cfg(debug_assertions)]
+mod invariants;
 mod links;
 mod message;
 mod mirror;

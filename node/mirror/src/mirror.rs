@@ -57,7 +57,7 @@ pub struct Mirror<D> {
     /// Whether the current input needs [`Mirror::decide`]. Reads, writes and flushes usually do not.
     pub(crate) must_decide: bool,
     pub(crate) out: Vec<Output<D>>,
-    bug: Option<InjectedBug>,
+    pub(crate) bug: Option<InjectedBug>,
 }
 
 /// The durable state of a copy, which the store keeps. Later fields need defaults.
@@ -195,6 +195,9 @@ impl<D: Disk> Mirror<D> {
         }
         self.start_sync();
         out.append(&mut self.out);
+
+        #[cfg(debug_assertions)]
+        self.assert_state();
     }
 
     fn dispatch(&mut self, input: Input) -> store::Result<()> {

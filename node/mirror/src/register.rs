@@ -117,6 +117,9 @@ impl<D: Disk> Mirror<D> {
     }
 
     fn propose(&mut self, next: Register) {
+        #[cfg(debug_assertions)]
+        self.assert_proposal(&next);
+
         let expected = if self.may_be_rolled_back() { self.register.stored() } else { self.saved.register.as_ref() };
         let expected = expected.cloned();
         // Either value may be in force from now on, so flushes wait for the copies of both.

@@ -145,6 +145,8 @@ impl<D: Disk> Mirror<D> {
             while self.requests.flushing.front().is_some_and(|flushing| flushing.number <= flushed)
                 && let Some(flushing) = self.requests.flushing.pop_front()
             {
+                #[cfg(debug_assertions)]
+                self.assert_durable(flushing.number);
                 self.reply(flushing.id, Ok(flushing.reply));
             }
         }
