@@ -62,7 +62,7 @@ impl Driver {
                 // Tasks.
                 Action::Prepare { job, spec } => self.prepare(job, spec),
                 Action::Discard { job } => self.ports.tasks.discard(job),
-                Action::Start { claim, spec } => self.ports.tasks.start(claim, spec),
+                Action::Start { claim, spec } => self.start_task(claim, spec),
                 Action::Resize { claim, cpu_millis, limits } => self.ports.tasks.resize(claim, cpu_millis, limits),
                 Action::AwaitRequests { claim, ports } => self.await_requests(claim, ports),
                 Action::Stop { claim, grace_ms } => {
@@ -106,6 +106,17 @@ impl Driver {
             }
             message => self.ports.network.send(to, message),
         }
+    }
+
+    /// A start is no event, so it gets a line of its own. The line has an event's fields, so that one search finds both.
+    fn start_task(&mut self, claim: ClaimId, spec: Arc<TaskSpec>) {
+        tracing::debug!(
+            kind = "starting",
+            subject = %qualify(&spec.task.app.namespace, &spec.task.to_string()),
+            "attempt {}",
+            spec.attempt
+        );
+        self.ports.tasks.start(claim, spec);
     }
 
     fn prepare(&mut self, job: ClaimId, spec: Arc<TaskSpec>) {
