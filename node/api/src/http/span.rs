@@ -49,7 +49,35 @@ fn app_name<'a>(mut parameters: impl Iterator<Item = (&'a str, &'a str)>) -> Opt
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use axum::Router;
+    use axum::body::Body;
+    use axum::middleware::from_fn;
+    use axum::routing::put;
+    use tower::ServiceExt;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_line_of_a_handler_names_its_route_and_app_but_not_the_query() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = tracing_subscriber::fmt().with_ansi(false).with_writer(Arc::new(file.reopen().unwrap()));
+        let _default = tracing::subscriber::set_default(log.finish());
+
+        async fn handler() {
+            tracing::info!("handled");
+        }
+        let router: Router = Router::new().route("/v1/apps/{app}", put(handler)).layer(from_fn(trace));
+        let request = axum::http::Request::put("/v1/apps/shop?token=secret").body(Body::empty()).unwrap();
+        assert!(router.oneshot(request).await.unwrap().status().is_success());
+
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        let line = text.lines().find(|line| line.ends_with("handled")).unwrap();
+        assert!(line.contains(" request{id="), "{line}");
+        assert!(line.contains(" method=PUT route=/v1/apps/{app} app=shop}"), "{line}");
+        assert!(!text.contains("secret"), "{text}");
+    }
 
     #[test]
     fn a_span_takes_only_a_valid_app_name_from_the_path() {
