@@ -3,6 +3,10 @@
 //! A run's slots are named after its scheduled time, so every steward starts the same tasks. Claims show which runs
 //! have started. A cursor in the ledger covers older runs; it passes a scheduled time only once that run has finished
 //! or a policy has skipped it. A new steward therefore needs nothing but the ledger.
+//!
+//! `clock` tells whether the wall clock is steady enough to write a cursor.
+
+mod clock;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +20,8 @@ use crate::model::{CatchUp, Overlap, Schedule, ServiceSpec};
 use super::array;
 use super::overlap::RequestedRuns;
 
+pub use self::clock::ClockStability;
+
 /// A scheduled time is missed if no steward could start it for this long, in ms. Steward failover takes much less.
 pub const LATE_MS: u64 = 60_000;
 /// The maximum number of scheduled times without a run that one pass considers.
@@ -27,32 +33,6 @@ const SETTLED_MAX: usize = 500;
 /// The cursor is also written once the oldest of those is this old, in ms. That is well before their claims may be
 /// garbage-collected.
 const SETTLED_MS: u64 = 30 * 60_000;
-
-/// A clock that has not jumped for this long is trusted, in ms. Claims are kept for longer than this.
-const STEADY_MS: u64 = 10 * 60_000;
-/// A clock that moves forward or back by more than this has jumped, in ms.
-const JUMP_MS: u64 = 5_000;
-
-/// Tracks how long the wall clock has run without a jump. A cursor that was written from a briefly wrong clock would be
-/// permanent.
-#[derive(Debug, Default)]
-pub struct ClockStability {
-    /// The offset from the monotonic clock at the last check, in ms.
-    ahead_ms: u64,
-    /// The time of the last jump, in monotonic ms.
-    since_ms: Option<u64>,
-}
-
-impl ClockStability {
-    /// Samples the clock and returns whether it can be trusted.
-    pub fn look(&mut self, now: Now) -> bool {
-        let ahead_ms = now.wall.saturating_sub(now.ms);
-        let has_jumped = std::mem::replace(&mut self.ahead_ms, ahead_ms).abs_diff(ahead_ms) > JUMP_MS;
-        let since_ms = self.since_ms.filter(|_| !has_jumped).unwrap_or(now.ms);
-        self.since_ms = Some(since_ms);
-        now.ms >= since_ms.saturating_add(STEADY_MS)
-    }
-}
 
 /// The actions that a schedule requires now.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -459,28 +439,6 @@ mod tests {
         assert_eq!(next_run("@daily", 10 * DAY_MS, now), Some(11 * DAY_MS));
         assert_eq!(next_run("@daily", 99 * DAY_MS, now), Some(10 * DAY_MS), "the clock was ahead");
         assert_eq!(next_run("daily", 0, now), None);
-    }
-
-    #[test]
-    fn a_clock_is_trusted_ten_minutes_after_a_jump() {
-        let mut steady = ClockStability::default();
-        let (start, hour) = (1_700_000_000_000, 3_600_000);
-        // Each row has the time in seconds, the clock's offset, and whether it is trusted.
-        for (second, ahead, is_steady) in [
-            (0, 0, false),
-            (599, 0, false),
-            (600, 0, true),
-            // The clock is slewed gradually.
-            (700, 900, true),
-            (800, 1_800, true),
-            (801, hour, false),
-            (803, 0, false),
-            (1_402, 0, false),
-            (1_403, 0, true),
-        ] {
-            let ms = 1_000 * second;
-            assert_eq!(steady.look(Now { ms, wall: start + ms + ahead }), is_steady, "at {second} s");
-        }
     }
 
     #[test]
