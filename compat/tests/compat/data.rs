@@ -328,7 +328,10 @@ fn the_backup_of_bb2a02a6_is_restored() {
 }
 
 fn check_scheduled_backup(release: &str) {
-    let Some(mut lab) = machines(1).filter(|_| can_run_features()) else { return };
+    if !can_run_features() {
+        return;
+    }
+    let Some(mut lab) = machines(1) else { return };
     let release = releases().join(release);
     let state = State::read(&release).unwrap();
     data::restore_scheduled_backup(&mut lab, &release, state.recorded_at + 60).unwrap();
@@ -353,7 +356,10 @@ fn the_scheduled_backup_of_bb2a02a6_is_restored_with_its_images_and_volume() {
 
 #[test]
 fn the_app_backup_of_bb2a02a6_is_restored_in_a_new_cluster() {
-    let Some(mut lab) = machines(1).filter(|_| can_run_features()) else { return };
+    if !can_run_features() {
+        return;
+    }
+    let Some(mut lab) = machines(1) else { return };
     let release = releases().join("bb2a02a6");
     let state = State::read(&release).unwrap();
 
