@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::time::ClockId;
+use rialto_foresee::{ForeseeError, Move, NewMachines, WhatIf, check_losses, foresee};
 use rialto_node_api::foresee::{
     Changes, Checked, Forecast, ForecastMove, MACHINES_MAX, MEMORY_BYTES_MAX, STANDING, STANDING_CPU_MAX, TIME_MAX,
     error,
@@ -16,9 +17,8 @@ use rialto_node_api::foresee::{
 use rialto_operations::forecast::{Budget, Job};
 use rialto_protocol::api::{ErrorBody, ErrorCode};
 use rialto_protocol::view::snapshot::Snapshot;
-use rialto_sim::foresee::{ForeseeError, Move, NewMachines, WhatIf, check_losses, foresee};
 
-const _: () = assert!(MACHINES_MAX == rialto_sim::foresee::MACHINES_MAX, "the API must know the simulator's limit");
+const _: () = assert!(MACHINES_MAX == rialto_foresee::MACHINES_MAX, "the API must know the simulator's limit");
 
 /// The entry point of `rialtod foresee`.
 pub fn main() -> ExitCode {

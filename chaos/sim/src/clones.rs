@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rialto_foresee::engine::{Links, Runtime};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::{Description, Request};
 use rialto_protocol::model::TaskSpec;
@@ -84,12 +85,6 @@ impl World {
         self.clones.twins.iter().find_map(|(original, Twins { copy, .. })| {
             (machine == *original).then_some(*copy).or((machine == *copy).then_some(*original))
         })
-    }
-
-    /// The machines that have this identity now.
-    pub(super) fn holders_of(&self, peer: &PeerId) -> impl Iterator<Item = usize> + use<> {
-        let holder = self.current(peer);
-        holder.into_iter().chain(holder.and_then(|holder| self.twin_of(holder)))
     }
 
     /// The twin that a message from `from` reaches. If both are connected, the mesh may use either connection.

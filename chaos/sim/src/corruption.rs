@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use rialto_foresee::engine::{EngineEvent, Links};
 use rialto_protocol::Restored;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::brain::{LedgerRepair, RepairError};
@@ -102,7 +103,7 @@ impl World {
         match outcome {
             Ok(restored) if !self.machines[machine].full => self.install(machine, restored),
             Ok(_) | Err(RepairError::Unreachable) => {
-                self.schedule(self.now_us + RESTART_US, SimEvent::Start { machine })
+                self.schedule(self.now_us + RESTART_US, EngineEvent::Start { machine })
             }
             // The operator moves the data directory away and rejoins the machine.
             Err(_) => self.lose_disk(machine, true),

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use rialto_foresee::engine::EngineEvent;
 use rialto_protocol::event::Request;
 
 use crate::disk::Disk;
@@ -32,7 +33,7 @@ impl World {
     /// Handles a failed write. Like the real driver, the daemon exits and loses the writes in flight.
     pub(super) fn write_failed(&mut self, machine: usize) {
         self.crash_keeping(machine, false, 0);
-        self.schedule(self.now_us + RESTART_US, SimEvent::Start { machine });
+        self.schedule(self.now_us + RESTART_US, EngineEvent::Start { machine });
     }
 
     /// Cuts power during a commit, which loses all writes in flight. With `broken`, the whole store is lost.

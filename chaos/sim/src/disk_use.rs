@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use rialto_foresee::engine::Runtime;
 use rialto_protocol::Trigger;
 use rialto_protocol::base::ids::{ClaimId, VolumeId};
 use rialto_protocol::model::disk_use::DiskMeasurement;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use rialto_foresee::engine::Leases;
 use rialto_protocol::base::ids::{ChangeId, ClaimId};
 use rialto_protocol::event::{Relocation, Request};
 use rialto_protocol::model::constraint::Constraint;

@@ -7,6 +7,8 @@
 //!
 //! The [`World`] is a queue of events, ordered by simulated time and then by insertion. Each machine has its own brain,
 //! disk, executor and clocks. The network delays, drops, duplicates and reorders messages, and can be partitioned.
+//! The models of those parts are in [`rialto_foresee::engine`], which ships. This crate adds the faults, the workloads
+//! and the invariants.
 //!
 //! | Role | Modules |
 //! |---|---|
@@ -30,12 +32,12 @@
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Notifications, sources, certificates, scheduled backups, image copies and confined runs | [`duties`] |
 //! | Many runs | [`parallel`] |
-//! | Event loop and driver | [`world`], `queue`, `perform`, `newer_messages`, `joining`, `links`, `leases`, `transactions` |
+//! | Event loop and driver | [`world`], `driver`, `perform`, `newer_messages`, `joining`, `links`, `leases` |
 //! | Simulated parts | [`machine`], `copies`, [`disk`], [`disk_use`], [`usage`], [`executor`], [`preparation`], [`network`], `sites`, [`places`], [`signing`], [`rng`] |
 //! | Inputs | [`workload`], `tenants`, `ranges`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
 //! | Output | [`trace`], `trace_format` |
-//! | Other uses | [`foresee`] for `rialto simulate`, [`size`] for scale benchmarks, [`test_cluster`] for tests |
+//! | Other uses | [`size`] for scale benchmarks, [`test_cluster`] for tests |
 
 mod autoscaling;
 mod clones;
@@ -43,15 +45,13 @@ mod contention;
 mod copies;
 mod corruption;
 mod deploys;
-pub mod disk;
 mod disk_faults;
 pub mod disk_use;
 pub mod disruptions;
+mod driver;
 pub mod duties;
-pub mod executor;
 pub mod faults;
 pub mod floating;
-pub mod foresee;
 pub mod frameworks;
 pub mod gangs;
 pub mod hard_limits;
@@ -65,7 +65,6 @@ mod leases;
 mod links;
 pub mod machine;
 pub mod mirrors;
-pub mod network;
 mod newer_messages;
 pub mod oracle;
 pub mod outages;
@@ -74,17 +73,13 @@ mod perform;
 mod phase;
 pub mod places;
 pub mod pools;
-pub mod preparation;
-mod queue;
 mod ranges;
 pub mod resizes;
 mod restore;
-pub mod rng;
 mod rollouts;
 pub mod routes;
 pub mod run;
 pub mod scenario;
-pub mod signing;
 mod sites;
 pub mod size;
 pub mod sleep;
@@ -97,7 +92,6 @@ pub mod test_cluster;
 mod tokens;
 pub mod trace;
 mod trace_format;
-mod transactions;
 pub mod usage;
 mod volume_data;
 pub mod volume_moves;
@@ -106,6 +100,9 @@ pub mod world;
 
 pub use injected_bug::InjectedBug;
 pub use parallel::{SeedResult, run_many};
+pub use rialto_foresee as foresee;
+use rialto_foresee::engine::queue;
+pub use rialto_foresee::engine::{disk, executor, network, preparation, rng, signing};
 pub use rng::SimRng;
 pub use run::{Outcome, Settings, run};
 pub use scenario::Scenario;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use rialto_foresee::engine::Leases;
 use rialto_protocol::base::ids::{ChangeId, MoveId, VolumeId};
 use rialto_protocol::base::injected_bug::CopyBug;
 use rialto_protocol::event::{ClientRequest, Request};
@@ -50,7 +51,7 @@ pub fn run(seed: u64, plant: Option<InjectedBug>, trace: bool) -> Vec<Violation>
 
 /// Like [`run`], with a bug in the decisions about block volumes.
 pub fn run_with(seed: u64, bug: CopyBug) -> Vec<Violation> {
-    run_alone(seed, None, false, |world| world.blocks.bug = Some(bug), World::exercise_mirrors)
+    run_alone(seed, None, false, |world| world.copy_bug = Some(bug), World::exercise_mirrors)
 }
 
 /// Gives a service a volume with `copies` at the path `/NAME`.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use rialto_foresee::engine::transactions::LockTransaction;
+use rialto_foresee::engine::{Copies, EngineEvent, Joining, Leases, Links, Preparation, Runtime, Transactions};
 use rialto_protocol::base::ids::{ChangeId, ClaimId, PeerId};
 use rialto_protocol::effect::{BadInput, Reply, RequestError};
 use rialto_protocol::ledger::clock_report::clock_report_to_sign;
@@ -12,13 +14,12 @@ use rialto_protocol::wire::{Message, PeerMessage};
 use rialto_protocol::{Action, Event, Input};
 
 use crate::disk::{Completion, Transaction};
-use crate::executor::{ContainerStep, Todo};
+use crate::executor::ContainerStep;
 use crate::injected_bug::InjectedBug;
 use crate::invariants::stop_authority::UnauthorizedStop;
 use crate::invariants::{BUDGET, OWNERS, STEWARDS, STRICT, VOLUMES};
 use crate::machine::Requester;
 use crate::network::Network;
-use crate::transactions::LockTransaction;
 use crate::world::{Response, SimEvent, World};
 
 impl World {
@@ -52,7 +53,10 @@ impl World {
                 // Tasks.
                 Action::Prepare { job, spec } => self.prepare(machine, job, &spec),
                 Action::Discard { .. } => {}
-                Action::Start { claim, spec } => self.attach(machine, claim, spec),
+                Action::Start { claim, spec } => {
+                    self.check_primary(machine, &spec);
+                    self.attach(machine, claim, spec);
+                }
                 Action::Resize { claim, cpu_millis, limits } => {
                     self.machines[machine].executor.resize(claim, cpu_millis, limits);
                 }
@@ -61,7 +65,7 @@ impl World {
                     let at_us = self.now_us + self.rng.between(1, 300_000);
                     self.schedule(
                         at_us,
-                        SimEvent::Tell { machine, process, input: Input::RequestsEnded(claim).into() },
+                        EngineEvent::Tell { machine, process, input: Input::RequestsEnded(claim).into() },
                     );
                 }
                 Action::Stop { claim, grace_ms } => {
@@ -143,12 +147,6 @@ impl World {
     /// Returns the records of a change that are durable on their writers.
     pub(super) fn written(&self, change: ChangeId) -> &[Arc<Stored>] {
         self.changes.get(&change.hex()).map_or(&[], Vec::as_slice)
-    }
-
-    fn feed_soon(&mut self, machine: usize, mean_us: u64, event: Event) {
-        let process = self.machines[machine].process;
-        let at_us = self.now_us + 1 + self.rng.exponential(mean_us);
-        self.schedule(at_us, SimEvent::Feed { machine, process, event });
     }
 
     pub(super) fn send(&mut self, from: usize, to: &PeerId, message: Message) {
@@ -242,26 +240,16 @@ impl World {
         if self.plant == Some(InjectedBug::ForgetCommits) && commit.is_multiple_of(16) {
             ops.clear();
         }
-        let target = &mut self.machines[machine];
-        let number = target.disk.write(ops, Completion::Committed { commit, signatures });
-        self.flush_after(machine, number, 100, 5_000);
+        self.write(machine, ops, Completion::Committed { commit, signatures });
     }
 
     fn store(&mut self, machine: usize, ops: Vec<StoreOp>, token: Option<u64>) {
         let then = token.map_or(Completion::Nothing, |token| Completion::Stored { token });
-        let (low, high) = if token.is_some() { (100, 5_000) } else { (1_000, 1_000_000) };
         let now_ms = self.now_us / 1000;
         self.promises.volumes.heard(now_ms, machine, &ops);
         let result = self.promises.budget.heard(now_ms, machine, self.machines[machine].process, &ops);
         self.promises.judge(BUDGET, now_ms, result);
-        let number = self.machines[machine].disk.write(ops, then);
-        self.flush_after(machine, number, low, high);
-    }
-
-    fn flush_after(&mut self, machine: usize, number: u64, low_us: u64, high_us: u64) {
-        let process = self.machines[machine].process;
-        let at_us = self.now_us + self.rng.between(low_us, high_us);
-        self.schedule(at_us, SimEvent::Durable { machine, process, number });
+        self.write(machine, ops, then);
     }
 
     pub(super) fn durable(&mut self, machine: usize, process: u64, number: u64) {
@@ -317,18 +305,9 @@ impl World {
         claim: ClaimId,
         spec: Arc<rialto_protocol::model::TaskSpec>,
     ) {
-        let wall = self.machines[machine].wall(self.now_us);
         let task = spec.task.clone();
         let attempt = spec.attempt;
-        let obtained = match self.may_run(machine, &claim, &spec) {
-            true => self.obtain(machine, &spec),
-            false => Err("its lease ended before it could start"),
-        };
-        let mut todo = match obtained {
-            Ok(_) => self.machines[machine].executor.start(claim, spec.clone(), wall),
-            Err(reason) => self.machines[machine].executor.refuse(claim, reason),
-        };
-        todo.later.iter_mut().for_each(|(after_us, _)| *after_us += obtained.unwrap_or(0));
+        let todo = self.create_container(machine, claim, &spec);
         if todo.made {
             self.counts.containers += 1;
             let now_ms = self.now_us / 1000;
@@ -349,24 +328,6 @@ impl World {
             }
         }
         self.container_todo(machine, claim, todo);
-    }
-
-    pub(super) fn container_todo(&mut self, machine: usize, claim: ClaimId, todo: Todo) {
-        if let Some(report) = todo.report {
-            // An executor reports in order. If the next check's report overtook this one, the task would never be healthy.
-            let checks = todo.later.iter().filter(|(_, step)| matches!(step, ContainerStep::Check { .. }));
-            let delay_us =
-                checks.fold(1 + self.rng.exponential(300), |delay_us, (after_us, _)| delay_us.min(*after_us));
-            let process = self.machines[machine].process;
-            self.schedule(
-                self.now_us + delay_us,
-                SimEvent::Feed { machine, process, event: Event::Task { claim, report } },
-            );
-        }
-        for (after_us, course) in todo.later {
-            let boot = self.machines[machine].boot;
-            self.schedule(self.now_us + after_us, SimEvent::Container { machine, boot, claim, course });
-        }
     }
 
     /// Sets the health check result of an app's containers on one machine.

@@ -1,9 +1,9 @@
 //! Models a disaster: the whole cluster is lost, and new machines restore an earlier backup.
 
+use rialto_foresee::engine::leases::LockGroup;
 use rialto_protocol::Action;
 use rialto_protocol::backup::{Founding, LedgerBackup};
 
-use crate::leases::LockGroup;
 use crate::world::World;
 
 /// The time that the founder takes to write the restored ledger, in ms.

@@ -61,11 +61,4 @@ impl World {
     pub(super) fn stretched(&self, lan_ms: u64) -> u64 {
         lan_ms + lan_ms * self.network.slowest_round_trip_ms() / 100
     }
-
-    /// Draws the time that the distances add to a machine's request to the lock group, in µs. The request travels to
-    /// the leader, which asks another voter.
-    pub(super) fn lock_distance_us(&mut self, machine: usize, leader: usize) -> u64 {
-        let voter = (leader + 1) % self.machines.len();
-        self.network.distance_us(machine, leader, 2) + self.network.distance_us(leader, voter, 2)
-    }
 }

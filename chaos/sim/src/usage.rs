@@ -7,6 +7,7 @@ use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
+use rialto_foresee::engine::EngineEvent;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::TaskSpec;
@@ -184,7 +185,7 @@ impl World {
         self.promises.history.ended(claim, self.now_us / 1000, 137);
         self.promises.strict.gone(&claim);
         let process = self.machines[machine].process;
-        self.schedule(self.now_us + 300, SimEvent::Feed { machine, process, event: Event::Task { claim, report } });
+        self.schedule(self.now_us + 300, EngineEvent::Feed { machine, process, event: Event::Task { claim, report } });
     }
 
     /// Reduces each task's CPU to what it gets. Spare tasks get what ordinary tasks leave.
@@ -230,18 +231,5 @@ impl World {
         let lost = before.into_values().filter(|(_, is_spare)| *is_spare);
         self.usage.totals.lost_cpu_ms += lost.map(|(ms, _)| ms).sum::<u64>();
         self.usage.worked_ms.insert(machine, after);
-    }
-
-    /// Reports a machine's load, images and disk, as the daemon does every few seconds.
-    pub(super) fn measure(&mut self, machine: usize, process: u64) {
-        if self.machines[machine].process != process {
-            return;
-        }
-        let load_millis = 50 * self.machines[machine].executor.live.len() as u64;
-        let images = self.machines[machine].images.clone();
-        let disk_full = self.machines[machine].short;
-        self.feed(machine, Event::Measured { load_millis, images, disk_full });
-        let next = self.now_us + self.rng.between(4_500_000, 5_500_000);
-        self.schedule(next, SimEvent::Measure { machine, process });
     }
 }

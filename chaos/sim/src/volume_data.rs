@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rialto_foresee::engine::Runtime;
+use rialto_foresee::engine::copies::BlockVolumes;
 use rialto_protocol::base::ids::{MoveId, PeerId, VolumeId};
 use rialto_protocol::model::TaskSpec;
 use rialto_protocol::model::snapshots::SnapshotRecord;
@@ -13,7 +15,6 @@ use rialto_protocol::model::volume_move::{Transfer, TransferReport};
 use rialto_protocol::model::volume_scan::VolumeScan;
 use rialto_protocol::{Event, Trigger};
 
-use crate::copies::BlockVolumes;
 use crate::invariants::{MOVED_DATA, ONE_WRITER, settles};
 use crate::world::{SimEvent, World};
 
@@ -122,16 +123,16 @@ impl World {
 
     /// Begins a step of a move. A pass reads its volumes now, and writes the copies when it ends.
     pub(super) fn begin_transfer(&mut self, machine: usize, id: MoveId, transfer: Transfer) {
-        let (versions, mean_us) = match &transfer {
+        let versions = match &transfer {
             Transfer::Cancel => return self.volume_data.cancelled.extend([id]),
-            Transfer::Copy { volumes, is_last, .. } => {
+            Transfer::Copy { volumes, .. } => {
                 let version =
                     |id: &VolumeId| Some(self.volume_data.stored.get(&key(&self.blocks, machine, *id))?.version);
-                (volumes.iter().map(version).collect(), if *is_last { 300_000 } else { 1_000_000 })
+                volumes.iter().map(version).collect()
             }
-            Transfer::Check { .. } | Transfer::Delete { .. } => (Vec::new(), 100_000),
+            Transfer::Check { .. } | Transfer::Delete { .. } => Vec::new(),
         };
-        let (process, at_us) = (self.machines[machine].process, self.now_us + self.rng.exponential(mean_us));
+        let (process, at_us) = (self.machines[machine].process, self.now_us + self.draw_transfer_us(&transfer));
         self.schedule(at_us, SimEvent::Transfer { machine, process, id, transfer, versions });
     }
 

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use rialto_foresee::engine::Leases;
 use rialto_protocol::api::{MoveState, VolumeMoveRow};
 use rialto_protocol::base::ids::{ChangeId, MoveId, VolumeId};
 use rialto_protocol::event::Request;

@@ -3,23 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use rialto_protocol::base::ids::{ClaimId, ClusterId, MoveId, PeerId};
-use rialto_protocol::base::injected_bug::InjectedBug as BrainBug;
+use rialto_foresee::engine::copies::BlockVolumes;
+use rialto_foresee::engine::leases::LockGroup;
+use rialto_foresee::engine::{EngineEvent, Links, Runtime};
+use rialto_protocol::base::ids::{ClusterId, MoveId, PeerId, VolumeId};
+use rialto_protocol::base::injected_bug::{CopyBug, InjectedBug as BrainBug};
 use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::{ClientRequest, Request};
-use rialto_protocol::lease::{LockRequest, LockResponse as LeaseAnswer};
 use rialto_protocol::ledger::record::Stored;
 use rialto_protocol::model::volume_move::Transfer;
 use rialto_protocol::wire::{Message, PeerMessage};
-use rialto_protocol::{Brain, Event, FORGET_AFTER_MS, Trigger};
+use rialto_protocol::{Brain, Event, FORGET_AFTER_MS, Input, Trigger};
 
 use crate::clones::Clones;
-use crate::copies::BlockVolumes;
 use crate::corruption::Corruption;
-use crate::executor::ContainerStep;
 use crate::injected_bug::InjectedBug;
 use crate::invariants::{Invariants, settles};
-use crate::leases::LockGroup;
 use crate::machine::{EPOCH_MS, Machine, Requester};
 use crate::network::Network;
 use crate::queue::Queue;
@@ -28,46 +27,23 @@ use crate::signing::Signer;
 use crate::trace::Trace;
 use crate::volume_data::VolumeData;
 
-/// A brain that requests more wake-ups than this within one millisecond is spinning.
-const SPINS_MAX: u32 = 1_000;
-
 /// A scheduled event of the simulation.
 #[derive(Debug)]
 pub(super) enum SimEvent {
-    /// A lease renewer's timer fires.
-    Keep { machine: usize, process: u64, claim: ClaimId, due_ms: u64 },
+    /// An event that the forecast has too.
+    Engine(EngineEvent),
     /// The singletons whose keys were deleted must have ended.
     CheckLostKeys,
-    /// A lease renewer's request reaches the lock group.
-    Asked { machine: usize, process: u64, claim: ClaimId, number: u64, ask: LockRequest },
-    /// A lease renewer's request gets a response or times out.
-    Answered { machine: usize, process: u64, claim: ClaimId, number: u64, answer: Result<LeaseAnswer, String> },
-    /// A transaction reaches the lock group. `reply_to` is the machine and daemon run that still wait for it.
-    Transaction { request: crate::transactions::LockTransaction, reply_to: Option<(usize, u64)> },
     /// A step of a volume move ends. `versions` are the contents that a pass has read.
     Transfer { machine: usize, process: u64, id: MoveId, transfer: Transfer, versions: Vec<Option<u64>> },
-    /// The copies of block volumes take a step.
-    Copies,
     /// The usage of tasks takes a step.
     Usage,
-    /// A brain's deadline is reached.
-    Wake { machine: usize, process: u64, due_ms: u64 },
     /// A message arrives.
     Deliver { from: usize, to: usize, process: u64, message: Message },
     /// A message that is newer than [`Message`] arrives.
     DeliverNewer { from: usize, to: usize, process: u64, message: PeerMessage },
-    /// The disk has written all transactions up to this number.
-    Durable { machine: usize, process: u64, number: u64 },
-    /// A brain receives an event.
-    Feed { machine: usize, process: u64, event: Event },
-    /// A brain receives an input, unless it is paused.
-    Tell { machine: usize, process: u64, input: Box<rialto_protocol::Input> },
     /// A proof ends, or a machine is dialled.
     Place { machine: usize, process: u64, fact: Box<rialto_protocol::model::place::PlaceFact> },
-    /// A container changes state.
-    Container { machine: usize, boot: u64, claim: ClaimId, course: ContainerStep },
-    /// The daemon samples its machine's load.
-    Measure { machine: usize, process: u64 },
     /// A paused daemon resumes.
     Resume { machine: usize, process: u64 },
     /// A daemon exits because its identity is retired.
@@ -78,22 +54,14 @@ pub(super) enum SimEvent {
     Twins { original: usize },
     /// A hostile machine attacks.
     Attack { machine: usize },
-    /// A machine tries to join.
-    Hello { newcomer: usize },
-    /// A joining machine's `hello` reaches the introducer.
-    Admit { newcomer: usize, introducer: usize, secret_hash: [u8; 32], invitation: [u8; 16] },
-    /// A daemon starts.
-    Start { machine: usize },
-    /// A connection attempt starts.
-    Dial { pair: (usize, usize) },
-    /// A connection's handshake ends.
-    Dialed { pair: (usize, usize), epoch: u64 },
     /// A connection across a partition times out.
     Broken { pair: (usize, usize), epoch: u64 },
-    /// One end notices that the connection is gone.
-    Noticed { pair: (usize, usize), side: usize },
-    /// A link that neither end wants is closed.
-    Unwanted { pair: (usize, usize), epoch: u64 },
+}
+
+impl From<EngineEvent> for SimEvent {
+    fn from(event: EngineEvent) -> Self {
+        Self::Engine(event)
+    }
 }
 
 /// A brain's response to an external client.
@@ -141,6 +109,9 @@ pub struct World {
     pub locks: LockGroup,
     pub(super) volume_data: VolumeData,
     pub(super) blocks: BlockVolumes,
+    /// The superseded copies that machines have kept, each with the number of its snapshot.
+    pub(super) set_aside: Vec<(usize, VolumeId, u32)>,
+    pub(super) copy_bug: Option<CopyBug>,
     pub(super) usage: crate::usage::UsageModel,
     pub answers: VecDeque<Response>,
     /// The durable records of each change, by change ID. Several peers may have received and written the same change.
@@ -178,6 +149,8 @@ impl World {
             locks: LockGroup::default(),
             volume_data: VolumeData::default(),
             blocks: BlockVolumes::default(),
+            set_aside: Vec::new(),
+            copy_bug: None,
             usage: Default::default(),
             machines,
             at,
@@ -237,58 +210,27 @@ impl World {
         self.now_us = self.now_us.max(until_us);
     }
 
-    pub(super) fn schedule(&mut self, at_us: u64, what: SimEvent) {
-        self.queue.push(at_us.max(self.now_us), what);
+    pub(super) fn schedule(&mut self, at_us: u64, what: impl Into<SimEvent>) {
+        self.queue.push(at_us.max(self.now_us), what.into());
     }
 
     fn dispatch(&mut self, what: SimEvent) {
         match what {
-            SimEvent::Keep { machine, process, claim, due_ms } => self.keep(machine, process, claim, due_ms),
+            SimEvent::Engine(event) => self.handle(event),
             SimEvent::CheckLostKeys => self.check_lost_keys(),
-            SimEvent::Asked { machine, process, claim, number, ask } => {
-                self.asked(machine, process, claim, number, ask);
-            }
-            SimEvent::Answered { machine, process, claim, number, answer } => {
-                self.lease_answered(machine, process, claim, number, answer);
-            }
-            SimEvent::Transaction { request, reply_to } => self.serve_transaction(request, reply_to),
             SimEvent::Transfer { machine, process, id, transfer, versions } => {
                 self.end_transfer((machine, process), id, transfer, &versions);
             }
             SimEvent::Usage => self.step_usage(),
-            SimEvent::Copies => self.step_copies(),
-            SimEvent::Wake { machine, process, due_ms } => self.wake(machine, process, due_ms),
             SimEvent::Deliver { from, to, process, message } => self.deliver(from, to, process, message),
             SimEvent::DeliverNewer { from, to, process, message } => self.deliver_newer(from, to, process, message),
-            SimEvent::Durable { machine, process, number } => self.durable(machine, process, number),
-            SimEvent::Feed { machine, process, event } => {
-                if self.machines[machine].process == process {
-                    self.feed(machine, event);
-                }
-            }
-            SimEvent::Tell { machine, process, input } => {
-                if self.machines[machine].process == process {
-                    self.tell(machine, *input);
-                }
-            }
-            SimEvent::Container { machine, boot, claim, course } => self.container_moves(machine, boot, claim, course),
             SimEvent::Place { machine, process, fact } => self.deliver_place(machine, process, fact),
-            SimEvent::Measure { machine, process } => self.measure(machine, process),
             SimEvent::Resume { machine, process } => self.resume(machine, process),
             SimEvent::Retired { machine, process } => self.retire(machine, process),
             SimEvent::Repair { machine, process } => self.poll_repair(machine, process),
             SimEvent::Twins { original } => self.check_twins(original),
             SimEvent::Attack { machine } => self.attack_step(machine),
-            SimEvent::Hello { newcomer } => self.hello(newcomer),
-            SimEvent::Admit { newcomer, introducer, secret_hash, invitation } => {
-                self.admit(newcomer, introducer, secret_hash, invitation);
-            }
-            SimEvent::Start { machine } => self.start(machine),
-            SimEvent::Dial { pair } => self.consider(pair),
-            SimEvent::Dialed { pair, epoch } => self.dialed(pair, epoch),
             SimEvent::Broken { pair, epoch } => self.broken(pair, epoch),
-            SimEvent::Noticed { pair, side } => self.noticed(pair, side),
-            SimEvent::Unwanted { pair, epoch } => self.unwanted(pair, epoch),
         }
     }
 
@@ -352,17 +294,6 @@ impl World {
         None
     }
 
-    pub(super) fn request(&mut self, machine: usize, requester: Requester, request: Request) {
-        let target = &mut self.machines[machine];
-        if !target.is_up() {
-            return;
-        }
-        target.next_request += 1;
-        let id = target.next_request;
-        target.asked.insert(id, requester);
-        self.feed(machine, Event::Request { id, request });
-    }
-
     /// Forms a cluster: machine 0 creates it, the others join, and all come to see each other.
     ///
     /// # Panics
@@ -401,7 +332,7 @@ impl World {
         }
         if target.full && self.rng.chance(0.5) {
             // Opening the store needs a write.
-            return self.schedule(self.now_us + 1_000_000, SimEvent::Start { machine });
+            return self.schedule(self.now_us + 1_000_000, EngineEvent::Start { machine });
         }
         if self.start_repair(machine) {
             return;
@@ -444,29 +375,15 @@ impl World {
             self.request(machine, Requester::Driver, Request::SetOverflow(setting));
         }
         self.request(machine, Requester::Driver, Request::Describe(description));
-        self.adopt_copies(machine);
-        let mut at_us = self.now_us;
-        for (claim, report) in self.machines[machine].executor.found() {
-            at_us += self.rng.between(100, 3_000);
-            self.schedule(at_us, SimEvent::Feed { machine, process, event: Event::Task { claim, report } });
+        if let Some(bug) = self.copy_bug {
+            self.tell(machine, Input::Inject(bug));
         }
-        at_us += self.rng.between(100, 3_000);
-        self.schedule(at_us, SimEvent::Feed { machine, process, event: Event::TasksFound });
-        self.schedule(at_us + 1_000, SimEvent::Measure { machine, process });
-        self.arm(machine);
-        for other in 0..self.machines.len() {
-            if self.is_wanted(Network::pair(machine, other)) {
-                self.consider_soon(machine, other);
-            }
-        }
+        self.finish_start(machine, process);
     }
 
     /// Deduplicates the identical state of all brains, which saves memory in large worlds.
     pub fn share(&mut self) {
-        let mut brains = self.machines.iter_mut().filter_map(|machine| machine.brain.as_mut());
-        if let Some(first) = brains.next() {
-            brains.for_each(|brain| brain.share(first));
-        }
+        Runtime::share(self);
     }
 
     /// Kills a daemon, or with `power` its whole machine.
@@ -479,14 +396,8 @@ impl World {
     /// Like [`World::crash`], but exactly the first `kept` pending transactions reach the disk.
     pub(super) fn crash_keeping(&mut self, machine: usize, power: bool, kept: usize) {
         let target = &mut self.machines[machine];
-        let was_up = target.brain.take().is_some();
-        target.paused = false;
-        target.waiting.clear();
-        target.asked.clear();
-        target.members.clear();
-        target.wants.clear();
-        target.keepers = Default::default();
-        target.process += 1;
+        let was_up = target.is_up();
+        target.kill_daemon();
         let arrived = target.disk.crash(kept);
         self.trace.line(self.now_us, || format!("m{machine} {}", if power { "loses power" } else { "is killed" }));
         self.arrived(machine, &arrived);
@@ -542,49 +453,13 @@ impl World {
         let mut at_us = self.now_us;
         for event in tasks {
             at_us += self.rng.between(0, 10_000);
-            self.schedule(at_us, SimEvent::Feed { machine, process, event });
+            self.schedule(at_us, EngineEvent::Feed { machine, process, event });
         }
         for event in said {
             self.feed(machine, event);
         }
         self.machines[machine].armed = None;
         self.arm(machine);
-    }
-
-    fn wake(&mut self, machine: usize, process: u64, due_ms: u64) {
-        let target = &mut self.machines[machine];
-        if target.process != process || target.armed != Some(due_ms) || target.paused {
-            return;
-        }
-        target.armed = None;
-        let now_ms = target.now(self.now_us).ms;
-        let due = target.brain.as_ref().and_then(Brain::next_deadline);
-        match due {
-            Some(due) if due <= now_ms => self.feed(machine, Event::Woke),
-            _ => self.arm(machine),
-        }
-    }
-
-    /// Schedules a wake-up if the brain's deadline is earlier than the scheduled one.
-    pub(super) fn arm(&mut self, machine: usize) {
-        let target = &mut self.machines[machine];
-        let Some(due) = target.brain.as_ref().and_then(Brain::next_deadline) else { return };
-        if target.paused || target.armed.is_some_and(|armed| armed <= due) {
-            return;
-        }
-        let now_ms = target.now(self.now_us).ms;
-        target.spins = if due <= now_ms { target.spins + 1 } else { 0 };
-        if target.spins > SPINS_MAX {
-            let text = format!(
-                "m{machine} is spinning: it keeps requesting a wake-up at {due} ms, and the time is {now_ms} ms"
-            );
-            self.promises.broken("brain", self.now_us / 1000, text);
-            return;
-        }
-        target.armed = Some(due);
-        let process = target.process;
-        let at_us = target.world_us(due);
-        self.schedule(at_us, SimEvent::Wake { machine, process, due_ms: due });
     }
 }
 

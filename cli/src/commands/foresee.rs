@@ -5,10 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rialto_client::Client;
+use rialto_foresee::{Forecast, ForeseeError, Move, NewMachines, SITE_PREFIX, WhatIf, foresee_watched, in_namespace};
 use rialto_protocol::view::snapshot::Snapshot;
-use rialto_sim::foresee::{
-    Forecast, ForeseeError, Move, NewMachines, SITE_PREFIX, WhatIf, foresee_watched, in_namespace,
-};
 
 use super::deploy::file;
 use super::{explain, plan};

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rialto_foresee::engine::Joining;
 use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::ledger::record::Kind;
 use rialto_protocol::model::Resources;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use rialto_foresee::engine::Leases;
 use rialto_pools::{Action, Controller, Outcome, PoolBug, STEP_MS, Survey};
 use rialto_protocol::effect::RequestError;
 use rialto_protocol::event::{ClientRequest, Request};

@@ -11,6 +11,7 @@ use rialto_protocol::view::{ServiceOutlook, View, Work};
 
 use super::simulation::{Simulation, read_view};
 use super::{ForeseeError, WhatIf, names, report};
+use crate::engine::{Driver, Transactions};
 use crate::world::World;
 
 /// The simulations of a loss after which the tasks only just fit. The order of their placement can then decide.
@@ -20,7 +21,7 @@ const TIGHT_SEEDS: u64 = 8;
 ///
 /// # Errors
 ///
-/// Fails if the cluster is too large, or a simulation times out or violates an invariant.
+/// Fails if the cluster is too large, or a simulation times out, or a simulated brain fails.
 pub fn check_losses(snapshot: &Snapshot, job: &Job, mut pause: impl FnMut()) -> Result<Findings, ForeseeError> {
     let mut findings = job.first_findings();
     for loss in job.losses.iter().filter(|loss| !loss.is_decided) {

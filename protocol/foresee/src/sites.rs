@@ -7,7 +7,8 @@ use rialto_protocol::api::listed;
 use rialto_protocol::model::Machine as Described;
 
 use super::ForeseeError;
-use crate::machine::Machine;
+use crate::engine::Leases;
+use crate::engine::machine::Machine;
 use crate::world::World;
 
 /// Starts an entry of [`WhatIf::lose`](super::WhatIf::lose) that names a site.

@@ -128,7 +128,7 @@ impl VirtualExecutor {
     }
 
     /// Changes the CPU reservation and the limits of a live container.
-    pub(crate) fn resize(&mut self, claim: ClaimId, cpu_millis: u64, limits: Resources) {
+    pub fn resize(&mut self, claim: ClaimId, cpu_millis: u64, limits: Resources) {
         if let Some(container) = self.live.get_mut(&claim) {
             let spec = Arc::make_mut(&mut container.spec);
             (spec.reserved_cpu_millis, spec.limits) = (cpu_millis, limits);
@@ -270,7 +270,7 @@ impl Container {
     }
 
     /// Whether an exit with this code comes from the executor's SIGTERM or SIGKILL.
-    pub(crate) fn is_interrupted_by(&self, code: i32) -> bool {
+    pub fn is_interrupted_by(&self, code: i32) -> bool {
         self.phase == Phase::Stopping && matches!(code, 143 | 137)
     }
 

@@ -9,7 +9,7 @@ type Scheduled = (u64, u64, usize);
 /// A priority queue of events. Events are large and the heap moves its entries often, so they are stored in separate
 /// slots.
 #[derive(Debug)]
-pub(crate) struct Queue<T> {
+pub struct Queue<T> {
     order: BinaryHeap<Reverse<Scheduled>>,
     places: Vec<Option<T>>,
     free: Vec<usize>,
@@ -23,7 +23,7 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    pub(crate) fn push(&mut self, at_us: u64, what: T) {
+    pub fn push(&mut self, at_us: u64, what: T) {
         let place = self.free.pop().unwrap_or_else(|| {
             self.places.push(None);
             self.places.len() - 1
@@ -34,7 +34,7 @@ impl<T> Queue<T> {
     }
 
     /// Removes the next event that is due by `until_us`, and returns it with its time.
-    pub(crate) fn pop(&mut self, until_us: u64) -> Option<(u64, T)> {
+    pub fn pop(&mut self, until_us: u64) -> Option<(u64, T)> {
         self.order.peek().filter(|next| next.0.0 <= until_us)?;
         let Reverse((at_us, _, place)) = self.order.pop()?;
         self.free.push(place);
@@ -42,7 +42,7 @@ impl<T> Queue<T> {
     }
 
     /// The time of the next event, in µs.
-    pub(crate) fn next_us(&self) -> Option<u64> {
+    pub fn next_us(&self) -> Option<u64> {
         self.order.peek().map(|next| next.0.0)
     }
 }

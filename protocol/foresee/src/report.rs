@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::names;
 use super::simulation::read_view;
+use crate::engine::Driver;
 use crate::world::World;
 
 /// The predicted effect of the changes.

@@ -11,6 +11,7 @@ use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::framework::Call;
 use rialto_protocol::lease::LeaseReport;
+use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::{Guard, ServiceSpec};
 use rialto_protocol::view::View;
 use rialto_protocol::view::snapshot::Snapshot;
@@ -18,10 +19,10 @@ use rialto_protocol::view::snapshot::Snapshot;
 use super::report::{Forecast, Placement, differences, forecast};
 use super::restore::{places, restore_world};
 use super::{ForeseeError, SITE_PREFIX, TASKS_MAX, WhatIf, names, schedules, sites, standing};
-use crate::executor::Phase;
-use crate::machine::Machine;
-use crate::rng::SimRng;
-use crate::tenants;
+use crate::engine::executor::Phase;
+use crate::engine::machine::Machine;
+use crate::engine::rng::SimRng;
+use crate::engine::{Copies, Driver, Joining, Leases, Runtime, Transactions};
 use crate::world::World;
 
 /// The interval between checks for container changes, in ms.
@@ -197,7 +198,7 @@ impl Simulation {
         self.delayed_until_ms = self.world.now_ms().saturating_add(self.delayed_effects_ms());
         // Lost machines stay members, so the lock group misses their votes.
         for at in self.lose.clone() {
-            self.world.crash(at, true);
+            self.world.power_off(at);
         }
         if !self.world.grants_leases() {
             self.end_leases();
@@ -270,17 +271,17 @@ impl Simulation {
     }
 
     fn deploy(&mut self, what_if: &WhatIf) -> Result<(), ForeseeError> {
-        for (ticket, (app, spec)) in what_if.deploy.iter().enumerate() {
+        for (app, spec) in &what_if.deploy {
             let Some(at) = self.up().first().copied() else { return Err(ForeseeError::Nobody) };
             let change = ChangeId(self.rng.bytes());
             let (author, app, spec) = ("foresee".to_string(), app.clone(), schedules::ended(spec, self.as_of));
             let (namespace, name) = names::split(&app);
             let request = Request::Deploy { change, author, app: name.into(), spec };
-            self.world.ask(at, ticket as u64, tenants::scoped(namespace, request));
+            self.world.ask(at, scoped(namespace, request));
             let until = self.world.now_ms() + GATHERING_MS_MAX;
             loop {
                 self.pass(POLL_MS)?;
-                match self.world.answers.pop_front().map(|answer| answer.reply) {
+                match self.world.answers.pop_front() {
                     Some(Ok(_)) => break,
                     Some(Err(refusal)) => return Err(ForeseeError::Refused(app, refusal.to_string())),
                     None if self.world.now_ms() >= until => {
@@ -335,27 +336,29 @@ impl Simulation {
             for namespace in view.namespaces() {
                 for (name, _) in view.in_namespace(&namespace.name).framework_templates() {
                     let touch = Request::Framework { name: name.into(), call: Call::Touch };
-                    touches.push(tenants::scoped(&namespace.name, touch));
+                    touches.push(scoped(&namespace.name, touch));
                 }
             }
             touches
         });
         for touch in touches.unwrap_or_default() {
-            self.world.ask(at, u64::MAX, touch);
+            self.world.ask(at, touch);
         }
     }
 
     fn pass(&mut self, ms: u64) -> Result<(), ForeseeError> {
         self.keep_frameworks_alive();
         self.world.run_until(self.world.now_ms() + ms);
-        self.world.answers.retain(|answer| !matches!(answer.reply, Ok(Reply::Framework(_))));
+        self.world.answers.retain(|answer| !matches!(answer, Ok(Reply::Framework(_))));
         self.world.share();
         self.lived_ms.store(self.world.now_ms(), Ordering::Relaxed);
-        match self.world.promises.violations().first() {
-            Some(violation) => Err(ForeseeError::Broken(format!("{}: {}", violation.promise, violation.text))),
-            None => Ok(()),
-        }
+        self.world.failure.take().map_or(Ok(()), |text| Err(ForeseeError::Broken(text)))
     }
+}
+
+/// A request that acts in a namespace.
+fn scoped(namespace: &str, request: Request) -> Request {
+    Request::Scoped { scope: Scope::new(namespace, "tenant", Role::Admin), request: Box::new(request) }
 }
 
 /// Gives the simulated lock group the hard limits, which a snapshot has only in its namespace records.

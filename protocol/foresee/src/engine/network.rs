@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::wire::{Message, PeerMessage, STREAM_IDLE_MS};
 
-use crate::rng::SimRng;
+use super::rng::SimRng;
 
 /// TCP's minimum retransmission timeout above the round trip, in µs.
 const RETRANSMIT_US: u64 = 200_000;
@@ -138,13 +138,13 @@ impl Network {
     }
 
     /// Draws the time that the distance between two machines adds to `trips` one-way trips, in µs.
-    pub(crate) fn distance_us(&mut self, a: usize, b: usize, trips: u32) -> u64 {
+    pub fn distance_us(&mut self, a: usize, b: usize, trips: u32) -> u64 {
         let Some(distance) = self.distances.get(&Self::pair(a, b)).copied() else { return 0 };
         (0..trips).map(|_| distance.draw_us(&mut self.dice)).sum()
     }
 
     /// Draws the time that the distance between two machines adds to opening a connection, in µs.
-    pub(crate) fn dial_us(&mut self, a: usize, b: usize) -> u64 {
+    pub fn dial_us(&mut self, a: usize, b: usize) -> u64 {
         self.distance_us(a, b, DIAL_TRIPS)
     }
 
@@ -177,6 +177,11 @@ impl Network {
     /// Whether traffic flows both ways, as a handshake requires.
     pub fn open_both(&self, a: usize, b: usize) -> bool {
         self.open(a, b) && self.open(b, a)
+    }
+
+    /// Draws whether a packet is lost.
+    pub fn draw_loss(&mut self) -> bool {
+        self.dice.chance(self.weather.loss)
     }
 
     /// Draws a one-way delay, in µs.

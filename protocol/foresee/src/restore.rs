@@ -15,9 +15,10 @@ use rialto_protocol::model::{ClaimState, Guard, Machine as Described, ServiceSpe
 use rialto_protocol::view::snapshot::{Snapshot, claims_in};
 
 use super::{ForeseeError, MACHINES_MAX, NewMachines, SITE_PREFIX, schedules, sites};
-use crate::executor::Container;
-use crate::machine::Machine;
-use crate::rng::SimRng;
+use crate::engine::Driver;
+use crate::engine::executor::Container;
+use crate::engine::machine::Machine;
+use crate::engine::rng::SimRng;
 use crate::world::World;
 
 /// The local storage key of the membership state.
@@ -81,12 +82,6 @@ pub fn restore_world(snapshot: &Snapshot, new_machines: &[NewMachines], seed: u6
         first.disk.records.extend(records.iter().map(entry));
         first.disk.owners.extend(snapshot.owners.iter().map(|(owner, complete, floor)| (*owner, (*complete, *floor))));
     }
-    let on_volumes = [Kind::VOLUME, Kind::COPY, Kind::RELEASE, Kind::DEPARTURE];
-    let watched: Vec<_> = records.iter().filter(|stored| on_volumes.contains(&stored.record.key.kind)).collect();
-    for machine in world.machines.iter_mut().filter(|machine| !machine.dead) {
-        // The volume invariant reads these records from each disk.
-        machine.disk.records.extend(watched.iter().map(|stored| entry(stored)));
-    }
     for machine in &mut world.machines {
         machine.set_wall(world.now_us, snapshot.as_of);
         machine.executor.endless = true;
@@ -140,7 +135,6 @@ fn fill(
 ) {
     let (wall, usual) = (snapshot.as_of, ServiceSpec::default());
     let machine = &mut world.machines[at];
-    let me = machine.id;
     if !machine.dead {
         machine.disk.local = BTreeMap::from([(MEMBERSHIP.to_string(), snapshot.membership.clone())]);
         for claim in own.iter().flat_map(|stored| claims_in(stored)).filter(|claim| !claim.state.has_ended()) {
@@ -169,11 +163,6 @@ fn fill(
         let images = own.iter().filter(|stored| stored.record.key.kind == Kind::IMAGE && stored.record.value.is_some());
         machine.images = images.map(|stored| stored.record.key.id.to_string()).collect();
     }
-    // Existing records are the baseline for the invariants.
-    for stored in own {
-        world.promises.durable(0, at, &me, stored, &world.machines[at].executor);
-    }
-    world.promises.capacity.concede(at);
 }
 
 /// Signs a record again with the simulator's signer.

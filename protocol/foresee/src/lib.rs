@@ -1,3 +1,5 @@
+//! Internal: what this crate adds after version 0.1.3 may change in any release.
+//!
 //! `rialto simulate`: predicts the effect of a change by simulating a live cluster with the production brain.
 //!
 //! 1. `restore` builds a simulated cluster from a snapshot of one peer's ledger. Each live machine gets a brain that
@@ -9,8 +11,11 @@
 //!
 //! `sites` resolves the loss of a whole site. `standing` runs the simulations of the standing forecast.
 //!
+//! `world` is the simulated cluster. It drives the models of the [`engine`], which the simulator in `chaos/sim` shares.
+//!
 //! The same snapshot, changes and seed always give the same forecast.
 
+pub mod engine;
 mod names;
 mod report;
 mod restore;
@@ -18,6 +23,7 @@ mod schedules;
 mod simulation;
 mod sites;
 mod standing;
+mod world;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -78,7 +84,7 @@ pub enum ForeseeError {
     Refused(String, String),
     #[error("{0} did not finish within {1} s of simulated time")]
     NotInTime(&'static str, u64),
-    /// The simulation violated an invariant, so its forecast would be unreliable.
+    /// A simulated brain broke its contract with the driver, so the forecast would be unreliable.
     #[error("no forecast is possible because the simulation violated an invariant: {0}")]
     Broken(String),
 }
@@ -87,8 +93,8 @@ pub enum ForeseeError {
 ///
 /// # Errors
 ///
-/// Fails if a named machine is unknown or down, an app is rejected, the cluster is too large, or the simulation times
-/// out or violates an invariant.
+/// Fails if a named machine is unknown or down, an app is rejected, the cluster is too large, the simulation times
+/// out, or a simulated brain fails.
 pub fn foresee(snapshot: &Snapshot, what_if: &WhatIf) -> Result<Forecast, ForeseeError> {
     foresee_watched(snapshot, what_if, Arc::default())
 }

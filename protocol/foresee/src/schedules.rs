@@ -13,7 +13,7 @@ use rialto_protocol::model::schedule::slot_of;
 use rialto_protocol::model::{AppSpec, Schedule};
 use rialto_protocol::view::snapshot::Snapshot;
 
-use crate::rng::SimRng;
+use crate::engine::rng::SimRng;
 
 /// Returns the snapshot with added changes, written by its own peer, that end all schedules.
 pub fn end(snapshot: &Snapshot, documents: &mut BTreeMap<AppId, Document>) -> Snapshot {
