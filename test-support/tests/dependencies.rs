@@ -1,4 +1,4 @@
-//! Keeps the daemon's crates free of dependencies that would make an unrelated edit compile them again.
+//! Keeps `chaos/` out of the product, and the daemon free of dependencies that an unrelated edit would compile again.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -56,4 +56,18 @@ fn the_driver_and_the_executor_meet_only_above_both() {
 
     assert!(!dependencies("rialto-node-driver").contains("rialto-node-executor"));
     assert!(!dependencies("rialto-node-executor").contains("rialto-node-driver"));
+}
+
+#[test]
+fn no_product_crate_depends_on_chaos() {
+    let is_in_chaos = |name: &String| Path::new(&directory_of(name)).starts_with("chaos");
+    assert!(dependencies("rialto-chaos").iter().any(is_in_chaos));
+
+    let workspace = manifest(".");
+    let listed = workspace.lines().filter_map(|line| line.split_once(" = { path = "));
+    let crates = listed.map(|(name, _)| name.to_owned()).filter(|name| name.starts_with("rialto-"));
+    for name in crates.filter(|name| !is_in_chaos(name)) {
+        let found: Vec<String> = dependencies(&name).into_iter().filter(is_in_chaos).collect();
+        assert!(found.is_empty(), "{name} ships, so only its tests may depend on {found:?}");
+    }
 }

@@ -4,14 +4,13 @@
 //! scans the source text, including unit tests and re-exports. It ignores comments, so documentation may link anywhere.
 //!
 //! [`components`] applies the same rule inside the module `brain`. [`released`] keeps the released inputs and outputs
-//! out of the working code. [`shipped`] keeps `chaos/` out of the product.
+//! out of the working code.
 
 // The crate's ban on file access protects the deterministic core. This test only reads its source.
 #![allow(clippy::disallowed_methods)]
 
 mod components;
 mod released;
-mod shipped;
 mod source;
 
 use std::collections::BTreeMap;
