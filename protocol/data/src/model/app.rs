@@ -326,6 +326,17 @@ impl ServiceSpec {
         !self.is_batch() && !self.gang && self.guard().is_none() && !self.container.mounts.has_named()
     }
 
+    /// How long a task must have been ready to count as stable, in ms. Without an `update_config`, a passing health
+    /// check stands in for the monitoring period, so that ordinary deploys stay quick.
+    #[doc(hidden)]
+    pub fn stable_after_ms(&self) -> u64 {
+        match &self.rollout.update {
+            Some(update) => update.monitor_ms,
+            None if self.container.health.is_some() => 0,
+            None => super::rollout::MONITOR_MS,
+        }
+    }
+
     /// The time that a starting task has to become ready, in ms. A replacement that misses this deadline has failed.
     pub fn start_deadline_ms(&self) -> u64 {
         let start_period_ms = self.container.health.as_ref().and_then(|health| health.start_period_ms);

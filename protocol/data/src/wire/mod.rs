@@ -34,7 +34,7 @@ use crate::ledger::record::{Frame, Stored};
 use crate::ledger::sync::OwnerDigest;
 
 /// The protocol version. A machine publishes it in its record, and sends it in `hello` when it joins.
-pub const PROTOCOL: u32 = 5;
+pub const PROTOCOL: u32 = 6;
 /// The oldest protocol version that this one can interoperate with.
 pub const PROTOCOL_MIN: u32 = 1;
 /// The first protocol version that understands purge markers.
@@ -45,6 +45,8 @@ pub const PROTOCOL_SAFETY: u32 = 3;
 pub const PROTOCOL_POOL: u32 = 4;
 /// The first protocol version after release 293ea295. `docs/reference/mixed-versions.md` lists its features.
 pub const PROTOCOL_TRUST: u32 = 5;
+/// The first protocol version after release bb2a02a6. `docs/reference/mixed-versions.md` lists its features.
+pub const PROTOCOL_V6: u32 = 6;
 /// The idle timeout of a stream that is not a persistent link, in ms.
 ///
 /// An auction and its awards finish within this time. The next auction usually involves other machines, so a longer
