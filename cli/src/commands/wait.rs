@@ -37,7 +37,7 @@ pub async fn wait(client: &Client, out: Output, wait: Wait, deadline: &Deadline)
     let until = match wait.until {
         Some(args::Until::Running) => Until::Running,
         Some(args::Until::Finished) => Until::Finished,
-        None if meant.all(|(_, service)| service.is_batch()) => Until::Finished,
+        None if meant.all(|(_, service)| service.may_end()) => Until::Finished,
         None => Until::Running,
     };
     let rows = long_poll(deadline.left(), async |at_most| request(client, name, until, at_most).await);
@@ -52,7 +52,7 @@ pub async fn wait(client: &Client, out: Output, wait: Wait, deadline: &Deadline)
         app.spec
             .services
             .get(&row.service)
-            .is_some_and(|one| one.is_batch() && one.schedule.is_none() && one.replicas > 0)
+            .is_some_and(|one| one.may_end() && one.schedule.is_none() && one.replicas > 0)
     };
     let counts =
         until == Until::Finished || name.slot.is_some() || rows.iter().all(|row| has_ended(row) && is_job(row));

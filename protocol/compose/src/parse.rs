@@ -354,7 +354,10 @@ impl<'a> Reader<'a> {
         if tasks > u64::from(REPLICAS_MAX) {
             self.error(place, "services", format!("the app has {tasks} tasks in total; the limit is {REPLICAS_MAX}"));
         }
-        services
+
+        let mut spec = AppSpec { services, single_run: false };
+        spec.forget_evident_jobs();
+        spec.services
     }
 
     /// Returns the supported entries of a mapping, and reports its ignored, rejected and unknown keys.

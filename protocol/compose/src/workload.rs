@@ -22,6 +22,9 @@ pub fn mode(reader: &mut Reader, entry: Entry, path: &str, service: &mut Service
     let place = entry.value.place;
     let Some((mode, job)) = reader.value(&entry.value, path, read) else { return };
     service.mode = mode;
+    if job {
+        service.set_stated_job(true);
+    }
     match (job, service.restart) {
         (true, Restart::Always | Restart::UnlessStopped) if has_restart => {
             reader.error(place, path, "a job runs to completion; set restart to no or on-failure");
@@ -61,6 +64,9 @@ pub fn batch(
     if let Some(entry) = level.remove("deadline") {
         service.batch.deadline_ms = reader.value(&entry.value, &join(path, "deadline"), duration);
         ends = true;
+    }
+    if ends {
+        service.set_stated_job(true);
     }
     // A job mode has already set `restart`.
     if !has_restart && service.restart == Restart::Always && (ends || service.schedule.is_some()) {

@@ -171,7 +171,7 @@ impl View<'_> {
 /// unfinished tasks that are never retried after a loss.
 fn unrecorded_outcomes(document: &Document, name: &str, service: &ServiceSpec, claims: &Slots) -> Vec<Outcome> {
     // The success of one task is not final in a gang that restarts together.
-    if !service.is_batch() || service.restarts_together() {
+    if !service.may_end() || service.restarts_together() {
         return Vec::new();
     }
     let revision = service.revision();

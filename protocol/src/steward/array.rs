@@ -6,7 +6,7 @@ use crate::base::ids::ChangeId;
 use crate::ledger::index::ClaimEntry;
 use crate::model::schedule::instant_of;
 pub use crate::model::slot::{anonymous_owner, parts};
-use crate::model::{ClaimState, Restart, ServiceSpec};
+use crate::model::{ClaimState, ServiceSpec};
 
 /// The slot names of one run. `run` is the run's name, or `None` for the service's own slots `1`, `2`, …
 pub fn slots(run: Option<&str>, size: u32) -> impl Iterator<Item = String> + use<'_> {
@@ -47,7 +47,7 @@ pub fn last<'a>(spec: &ServiceSpec, entries: impl Iterator<Item = &'a ClaimEntry
         }
     }
     // With `restart: no` and no `retries`, the first failure is final.
-    let most = spec.batch.retries.or((spec.restart == Restart::No).then_some(0))? as usize;
+    let most = spec.retries_max()? as usize;
     (failed.len() > most && !live).then(|| failed.into_values().next_back()).flatten()
 }
 

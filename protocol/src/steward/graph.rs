@@ -74,7 +74,7 @@ fn holds(condition: Condition, other: &Dependency<'_>, slot: &str) -> bool {
         }
         Condition::ServiceCompletedSuccessfully => {
             let ended_well = |entry: &ClaimEntry| {
-                entry.claim.state == ClaimState::Exited && entry.claim.exit_code == Some(0) && other.spec.is_batch()
+                entry.claim.state == ClaimState::Exited && entry.claim.exit_code == Some(0) && other.spec.may_end()
             };
             match outcome {
                 Some(outcome) => outcome.exit_code == Some(0),

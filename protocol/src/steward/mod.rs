@@ -15,6 +15,7 @@
 //! - [`floating`]: when a machine takes, keeps or gives up a floating address.
 //! - [`snapshots`]: when a volume gets its next snapshot, and which ones go.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement. `rounds`: gangs that restart together.
+//! - `reopen`: the outcomes that no longer count after a change of the restart policy.
 //! - [`graph`]: dependencies between services. `ordered`: the order in which replicas start.
 
 pub mod array;
@@ -33,6 +34,7 @@ pub(crate) mod ordered;
 pub(crate) mod overlap;
 pub(crate) mod readiness;
 pub mod reconcile;
+mod reopen;
 pub mod repository;
 pub(crate) mod resize;
 pub mod rollout;

@@ -16,7 +16,7 @@ use super::readiness::Readiness;
 use super::rollout::RolloutTimers;
 use super::slot::{Outdated, SlotContext, SlotStatus, end, loss_of, unwanted};
 use super::surplus::stop_surplus;
-use super::{array, gang, ordered, rounds};
+use super::{array, gang, ordered, reopen, rounds};
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
@@ -241,6 +241,16 @@ struct Count {
 }
 
 impl Count {
+    /// Counts a slot that has its outcome. A server that has failed for good holds a rollout up, as one that keeps
+    /// crashing does.
+    fn add_ended(&mut self, spec: &ServiceSpec, exit_code: Option<i32>) {
+        if spec.is_ending_server() && exit_code != Some(0) {
+            self.moving += 1;
+        } else {
+            self.finished += 1;
+        }
+    }
+
     fn add_live(&mut self, serves: bool) {
         self.live += 1;
         if serves {
@@ -279,9 +289,21 @@ impl<C: ClusterState> Pass<'_, C> {
             // An outcome from another machine with the same name, such as before a reinstall, does not count here.
             let is_elsewhere = machine.is_some() && outcome.machine.is_some() && outcome.machine != machine;
             if is_current && !is_elsewhere {
-                count.finished += 1;
+                // A run keeps its result, whatever the service has become since.
+                let withdrawal = if any_revision { None } else { reopen::withdrawal(spec, outcome, entries) };
+                if let Some(withdrawal) = withdrawal {
+                    plan.outcomes.push(withdrawal);
+                    plan.look(now.ms + reopen::LOOK_MS);
+                    count.moving += 1;
+                    return None;
+                }
+
+                count.add_ended(spec, outcome.exit_code);
                 end(entries, StopReason::Duplicate, plan);
                 return None;
+            }
+            if !is_current {
+                plan.outcomes.extend(reopen::of_earlier_revision(spec, outcome));
             }
         }
 
@@ -310,7 +332,7 @@ impl<C: ClusterState> Pass<'_, C> {
                     plan.missing.push(Slot { slot: name.to_string(), attempt, of: run_size });
                 }
             }
-            SlotStatus::Finished => count.finished += 1,
+            SlotStatus::Finished => count.add_ended(spec, plan.outcomes.last().and_then(|last| last.exit_code)),
         }
         None
     }

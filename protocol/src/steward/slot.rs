@@ -103,6 +103,20 @@ impl<S: ClusterState> SlotContext<'_, S> {
         entry.claim.state.has_ended() || loss_of(self.cluster, self.spec, &entry.owner) != Loss::Lost
     }
 
+    /// Whether a claim is the failed successor of a server's task. It must not finish the slot, because that would
+    /// stop the task that works, or a later successor.
+    fn is_outlived(&self, entry: &ClaimEntry, entries: &[ClaimEntry]) -> bool {
+        let claim = &entry.claim;
+        if !self.spec.is_ending_server() || !claim.state.has_ended() || claim.exit_code == Some(0) {
+            return false;
+        }
+
+        // With a limit on the retries, every failure counts again once the slot has no task.
+        let is_later = |other: &ClaimEntry| self.spec.batch.retries.is_none() && other.claim.attempt > claim.attempt;
+        let goes_on = |other: &ClaimEntry| other.claim.state < ClaimState::Stopping && self.stands(other);
+        entries.iter().any(|other| goes_on(other) || is_later(other))
+    }
+
     fn is_fenced(&self, entry: &ClaimEntry) -> bool {
         self.cluster.fenced(&entry.owner, &entry.claim)
     }
@@ -114,6 +128,7 @@ impl<S: ClusterState> SlotContext<'_, S> {
     /// Evaluates one slot and adds its actions to `plan`.
     pub fn evaluate(&self, slot: &str, entries: &[ClaimEntry], plan: &mut Plan) -> SlotStatus {
         let counted = entries.iter().filter(|entry| self.counts(entry) && self.stands(entry));
+        let counted = counted.filter(|entry| !self.is_outlived(entry, entries));
         if let Some(done) = array::last(self.spec, counted) {
             let is_lost = false;
             plan.outcomes.push(outcome(slot, done, self.revision, is_lost));

@@ -121,9 +121,7 @@ impl View<'_> {
             () if spec.schedule.is_some() => {
                 (ready == 0 && !short.is_empty()).then(|| "cannot start its run".into())?
             }
-            () if slots.is_empty() && spec.mode == Mode::Global && !spec.is_batch() => {
-                "has no machine to run on".into()
-            }
+            () if slots.is_empty() && spec.mode == Mode::Global && !spec.may_end() => "has no machine to run on".into(),
             () if short.is_empty() => {
                 slots.iter().find(|entries| self.is_unsteady(entries, revision_of(document, name, spec)))?;
                 "loses its tasks again and again".into()

@@ -303,7 +303,7 @@ impl<'a> View<'a> {
             let revision = document.revisions.get(name).copied().unwrap_or_default();
             array::slots(None, service.replicas).all(|slot| self.is_finished(document, name, revision, &slot))
         };
-        if service.replicas == 0 || service.is_batch() && service.mode == Mode::Replicated && is_finished() {
+        if service.replicas == 0 || service.may_end() && service.mode == Mode::Replicated && is_finished() {
             return Availability::Stopped;
         }
         if self.sleeps(app, name) {

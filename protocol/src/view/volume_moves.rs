@@ -120,7 +120,7 @@ impl View<'_> {
         let claims = self.brain.index().slots(&task.app, &task.service).and_then(|slots| slots.get(&task.slot));
         let latest = claims.into_iter().flatten().max_by_key(|entry| entry.claim.attempt);
         let is_desired = |service: &ServiceSpec| {
-            service.mode == Mode::Replicated && !service.is_batch() && array::is_own(&task.slot, service.replicas)
+            service.mode == Mode::Replicated && !service.may_end() && array::is_own(&task.slot, service.replicas)
         };
         service.is_some_and(is_desired)
             && !self.sleeps(&task.app, &task.service)

@@ -63,6 +63,7 @@ mod routes;
 mod scheduled_backups;
 mod schedules;
 mod secrets;
+mod servers;
 mod services;
 mod shared_networks;
 mod shutdown;

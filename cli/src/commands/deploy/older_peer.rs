@@ -3,13 +3,19 @@
 use rialto_client::{Client, Error};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::options::Logging;
-use rialto_protocol::wire::PROTOCOL_POOL;
+use rialto_protocol::wire::{PROTOCOL_POOL, PROTOCOL_V6};
 
 use crate::output::report;
 
 /// Removes the fields that the connected peer would refuse, although its release accepted the app file. It asks the peer
 /// only if the spec has any.
 pub async fn adapt(client: &Client, spec: &mut AppSpec) -> Result<(), Error> {
+    // Such a peer treats these services as jobs anyway.
+    let has_stated_job = spec.services.values().any(|service| service.is_stated_job());
+    if has_stated_job && client.version().await?["protocol"].as_u64() < Some(PROTOCOL_V6.into()) {
+        spec.services.values_mut().for_each(|service| service.set_stated_job(false));
+    }
+
     let older = for_protocol_3(spec.clone());
     if older != *spec && client.version().await?["protocol"].as_u64() < Some(PROTOCOL_POOL.into()) {
         if spec.services.values().any(|service| service.options().logging != Logging::default()) {

@@ -91,7 +91,7 @@ pub fn is_running(target: &Target, app: &AppSpec, rows: &[TaskRow]) -> bool {
                 "pending" | "accepted" | "starting" => return false,
                 // A global service has no replica count, so every task that exists must be healthy.
                 "running" if service.mode == Mode::Global && row.reason.is_none() => return false,
-                _ if service.is_batch() && is_final(row, Some(app)) => running += 1,
+                _ if service.may_end() && is_final(row, Some(app)) => running += 1,
                 _ => {}
             }
         }

@@ -305,10 +305,16 @@ impl ServiceSpec {
         }
     }
 
-    /// Whether the service runs to completion. Lost batch tasks are replaced later than those of a long-running
-    /// service.
+    /// How often a failed task is restarted. `None` means without limit.
+    #[doc(hidden)]
+    pub fn retries_max(&self) -> Option<u32> {
+        self.batch.retries.or((self.restart == Restart::No).then_some(0))
+    }
+
+    /// Whether the service is a job, which runs to completion. A deployed server is none, whatever its restart policy.
+    /// Lost batch tasks are replaced later than those of a long-running service.
     pub fn is_batch(&self) -> bool {
-        matches!(self.restart, Restart::No | Restart::OnFailure)
+        self.may_end() && !self.is_ending_server()
     }
 
     /// The number of tasks in one run.
@@ -401,7 +407,7 @@ impl ServiceSpec {
 
     /// Validates the batch, schedule and rollout options. Returns the invalid field and an error message.
     fn kind_fault(&self) -> Option<(&'static str, String)> {
-        let kept_up = !matches!(self.restart, Restart::No | Restart::OnFailure);
+        let kept_up = !self.may_end();
         let faults = [
             ("batch", self.batch.fault()),
             ("schedule", self.schedule.as_ref().and_then(Schedule::fault)),

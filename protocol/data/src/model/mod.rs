@@ -10,6 +10,7 @@
 //! - Networks of a service: [`attachment`]. The rules for names: [`names`].
 //! - The volumes, names and addresses of single replicas: `replica` and `template`.
 //! - Reservations that follow the measured use: [`auto_resources`].
+//! - Which services are servers, and which are jobs: `server`.
 //! - Disruption budgets: [`disruption`]. Sidecars and steps before a task: [`sidecar`].
 //! - Options that the closed types cannot hold: [`options`].
 //! - The volumes on a machine's disks: [`volume_scan`]. The bind mounts that hold data: `host_data`.
@@ -105,6 +106,7 @@ mod scaling;
 pub mod schedule;
 pub mod secret;
 mod selection;
+mod server;
 pub mod setting;
 pub mod shipped;
 pub mod sidecar;

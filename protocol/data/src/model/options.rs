@@ -71,6 +71,14 @@ pub struct ServiceOptions {
     /// The kinds of findings that `rialto check` does not report for the service.
     #[serde(skip_serializing_if = "is_default")]
     pub accept: BTreeSet<String>,
+    /// Marks a server with `restart: no` or `on-failure`. The peer that admits a deploy sets it.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub(crate) server: bool,
+    /// Marks a job that would otherwise count as a server. The parser of app files sets it.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub(crate) job: bool,
 }
 
 /// Limits the output that a machine keeps of each task.

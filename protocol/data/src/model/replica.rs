@@ -176,7 +176,7 @@ impl ServiceSpec {
         if self.schedule.is_some() && self.container.mounts.has_per_replica() {
             return fault("volumes", "a scheduled service cannot have a volume per replica; each run would create one");
         }
-        if self.ordered && (!is_numbered || self.is_batch() || self.gang) {
+        if self.ordered && (!is_numbered || self.may_end() || self.gang) {
             return fault("ordered", "only a long-running replicated service that is not a gang can start in order");
         }
         if !network.stable_address {

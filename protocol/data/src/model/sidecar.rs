@@ -73,9 +73,9 @@ impl AppSpec {
         let Some(owner) = self.services.get(name) else { return Some("the app has no such service".into()) };
         let checks = [
             (owner.container.network.shared_with.is_none(), "the owner of a sidecar needs its own network"),
-            (!owner.is_batch() && !owner.gang, "a job or a gang cannot have a sidecar"),
+            (!owner.may_end() && !owner.gang, "a job or a gang cannot have a sidecar"),
             (!owner.is_spare() && !service.is_spare(), "a spare service cannot have or be a sidecar"),
-            (!service.is_batch(), "a sidecar must keep running; use pre_start for a command that ends"),
+            (!service.may_end(), "a sidecar must keep running; use pre_start for a command that ends"),
             (
                 !service.gang && service.autoscale.is_none() && service.guard().is_none(),
                 "a sidecar follows its owner, so it cannot set gang, autoscale or singleton",

@@ -88,7 +88,7 @@ impl AppSpec {
         let mut unrouted =
             names().filter(|name| self.services[*name].scales_to_zero() && !routed.contains(name)).peekable();
         unrouted.peek()?;
-        let always = self.needed_by(names().filter(|name| !is_sleeper(name) && !self.services[*name].is_batch()));
+        let always = self.needed_by(names().filter(|name| !is_sleeper(name) && !self.services[*name].may_end()));
         let at_times = self.needed_by(names());
         unrouted.find_map(|name| match always.get(name) {
             Some(dependent) => Some((name, format!("{name} could never sleep, because {dependent} depends on it and never sleeps"))),

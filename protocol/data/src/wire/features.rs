@@ -1,6 +1,6 @@
 //! Decides which protocol version an app needs. A feature that older peers would misread needs one row in `FEATURES`.
 
-use super::{PROTOCOL_POOL, PROTOCOL_SAFETY, PROTOCOL_TRUST};
+use super::{PROTOCOL_POOL, PROTOCOL_SAFETY, PROTOCOL_TRUST, PROTOCOL_V6};
 use crate::model::app::is_dns_label;
 use crate::model::attachment::{Membership, NetworkOptions};
 use crate::model::health::{HealthTest, OnUnhealthy};
@@ -79,6 +79,10 @@ const FEATURES: &[Row] = {
         (PROTOCOL_TRUST, Flag("x-rialto.accept", accepts_findings), None),
         (PROTOCOL_TRUST, FirstOf(route_option), None),
         (PROTOCOL_TRUST, Flag("a drill", |one| one.container.options().drill.is_some()), None),
+        (PROTOCOL_V6, Flag("accepting no_rollback", |one| one.accepts("no_rollback")), None),
+        (PROTOCOL_V6, Flag("max_unavailable with restart: no or on-failure", has_budget_and_may_end), None),
+        (PROTOCOL_V6, Flag("a server with restart: no or on-failure", |one| one.options().server), Some(ONLY_JOBS)),
+        (PROTOCOL_V6, Flag("a job that resembles a server", ServiceSpec::is_stated_job), Some(UNSTATED_JOBS)),
     ]
 };
 
@@ -94,6 +98,11 @@ const ONE_NETWORK: Fallback = Fallback {
     },
     warning: Some("all services share one network and keep their default host names"),
 };
+const ONLY_JOBS: Fallback = Fallback {
+    remove: |service| service.set_server(false),
+    warning: Some("services with restart: no or on-failure are treated as jobs"),
+};
+const UNSTATED_JOBS: Fallback = Fallback { remove: |service| service.set_stated_job(false), warning: None };
 const USUAL_LOGS: Fallback = Fallback {
     remove: |service| {
         let mut options = service.options().clone();
@@ -130,6 +139,10 @@ fn highest(rows: &[Row], name: &str, spec: &AppSpec) -> Option<Requirement> {
 
 fn first_used<const N: usize>(features: [(bool, &str); N]) -> Option<String> {
     features.into_iter().find(|(is_used, _)| *is_used).map(|(_, feature)| feature.into())
+}
+
+fn has_budget_and_may_end(service: &ServiceSpec) -> bool {
+    service.rollout.max_unavailable.is_some() && service.may_end()
 }
 
 fn has_docker_api(service: &ServiceSpec) -> bool {
@@ -269,6 +282,8 @@ mod tests {
         service.container.templates = true;
         service.set_options(serde_json::from_str(r#"{"logging":{"disabled":true}}"#).unwrap());
         service.container.network.hostname = Some("www".into());
+        service.set_server(true);
+        service.set_stated_job(true);
         let mut spec = app(service);
         for _ in FEATURES.iter().filter(|(.., fallback)| fallback.is_some()) {
             let fallback = required_protocol("shop", &spec).unwrap().fallback.unwrap();

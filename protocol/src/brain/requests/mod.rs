@@ -175,7 +175,7 @@ impl Requests {
             return Err(RequestError::Invalid(fault.message));
         }
 
-        let (spec, warnings) = with_supported_features(env, &app, spec)?;
+        let (spec, warnings) = with_supported_features(env, &app, spec.with_servers_marked())?;
         let spec = with_sizes(env, &app, spec);
         let spec = with_restarts(env, &app, spec);
         let spec = edits::with_changed_secrets(env, &app, spec);

@@ -23,7 +23,7 @@ impl Requests {
     ) -> Result<(), RequestError> {
         let app = known_service(env, &origin.by, app, service)?;
         let spec = &env.state.documents()[&app].spec.services[service];
-        if !spec.is_batch() {
+        if !spec.may_end() {
             let hint = "only a batch service (restart: no or on-failure) can be run on demand";
             return Err(RequestError::Invalid(format!("{}.{service} is a long-running service; {hint}", app.name)));
         }

@@ -108,6 +108,7 @@ fn has_failed(spec: &ServiceSpec, is_rollback: bool, entry: &ClaimEntry) -> bool
     let monitor_ms = spec.rollout.pace(is_rollback).monitor_ms;
 
     match claim.state {
+        ClaimState::Exited if claim.exit_code == Some(0) && spec.may_end() => false,
         ClaimState::Exited | ClaimState::Failed => ran_ms(claim) <= monitor_ms,
         ClaimState::Running => claim.health == Health::Unhealthy,
         _ => StopReason::of_claim(claim) == Some(StopReason::Unhealthy),

@@ -6,7 +6,7 @@ use rialto_protocol::model::container::Seccomp;
 use rialto_protocol::model::health::HealthTest;
 use rialto_protocol::model::resources::{CPU_MILLIS, DISK_BYTES, MEMORY_BYTES};
 use rialto_protocol::model::route::Route;
-use rialto_protocol::model::{AppSpec, NetworkMode, PortMode, PortSpec, ServiceSpec};
+use rialto_protocol::model::{AppSpec, Mode, NetworkMode, PortMode, PortSpec, Restart, ServiceSpec};
 use serde_json::{Value, json};
 
 use super::{File, mounts, put, size};
@@ -138,11 +138,21 @@ const ROUTE_FIELDS: [&str; 15] = [
 pub fn keys(file: &mut File, app: &AppSpec, service: &ServiceSpec) -> Value {
     let (mut keys, fields, defaults) = (json!({}), json!(service), json!(ServiceSpec::default()));
     let at = |fields: &Value, path: &str| path.split('.').fold(fields, |fields, name| &fields[name]).clone();
+    // The key `x-rialto.retries` would make a server a job.
+    let may_serve = service.restart == Restart::OnFailure && !service.is_stated_job();
+    let policy_retries = service.batch.retries.filter(|retries| *retries > 0 && may_serve);
     for (key, path) in KEYS {
         let value = at(&fields, path);
-        if value != at(&defaults, path) && value != "" {
+        let is_in_restart = *key == "x-rialto.retries" && policy_retries.is_some();
+        if value != at(&defaults, path) && value != "" && !is_in_restart {
             put(&mut keys, key, in_unit(path, value));
         }
+    }
+    if let Some(retries) = policy_retries {
+        keys["restart"] = json!(format!("on-failure:{retries}"));
+    }
+    if service.is_stated_job() {
+        keys["deploy"]["mode"] = json!(if service.mode == Mode::Global { "global-job" } else { "replicated-job" });
     }
     for (section, pace) in [("update_config", "update"), ("rollback_config", "rollback")] {
         for (key, field) in PACE_KEYS {

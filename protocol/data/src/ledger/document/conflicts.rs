@@ -119,7 +119,9 @@ fn find_values(doc: &Automerge, map: &ObjId, path: &[&str], found: &mut Vec<(Con
 fn is_added(path: &[&str]) -> bool {
     matches!(
         path,
-        [_, _, "address" | "restarts"] | [_, _, "schedule", "since"] | [_, _, "metadata", "options", "route_history"]
+        [_, _, "address" | "restarts"]
+            | [_, _, "schedule", "since"]
+            | [_, _, "metadata", "options", "route_history" | "server"]
     )
 }
 

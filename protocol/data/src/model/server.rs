@@ -1,0 +1,164 @@
+//! Tells servers from jobs among the services with `restart: no` or `on-failure`.
+//!
+//! The restart policy decides only what happens after an exit. Whether a service serves also depends on the other
+//! services of its app, so the peer that admits a deploy marks the servers. A service without the mark is a job, as it
+//! is for peers before protocol 6.
+//!
+//! # Invariants
+//!
+//! - The validity of a spec never depends on the mark of a server, because the admission sets it after the validation.
+
+use super::health::HealthTest;
+use super::{AppSpec, Condition, OnLost, Restart, ServiceSpec};
+
+impl ServiceSpec {
+    /// Whether the restart policy lets a task end for good. That holds for every job, and for some servers.
+    #[doc(hidden)]
+    pub fn may_end(&self) -> bool {
+        matches!(self.restart, Restart::No | Restart::OnFailure)
+    }
+
+    /// Whether the service is a server whose tasks may end for good.
+    #[doc(hidden)]
+    pub fn is_ending_server(&self) -> bool {
+        // A merge of concurrent changes can leave the mark on a service that has become a job.
+        self.options().server && self.may_end() && !self.has_job_key()
+    }
+
+    /// Whether the app file makes the service a job in a way that no other field shows, such as with a job mode.
+    #[doc(hidden)]
+    pub fn is_stated_job(&self) -> bool {
+        self.options().job
+    }
+
+    /// Sets what [`ServiceSpec::is_stated_job`] returns.
+    #[doc(hidden)]
+    pub fn set_stated_job(&mut self, is_job: bool) {
+        self.metadata.options.job = is_job;
+    }
+
+    pub(crate) fn set_server(&mut self, is_server: bool) {
+        self.metadata.options.server = is_server;
+    }
+
+    /// Whether the service has a setting that is meant for work with an end.
+    pub(crate) fn has_job_key(&self) -> bool {
+        // With `on-failure`, the retries may be part of the restart policy, as in `on-failure:3`.
+        let has_retries = self.batch.retries.is_some() && self.restart == Restart::No;
+        let has_batch_key = has_retries || self.batch.parallelism > 0 || self.batch.deadline_ms.is_some();
+        let is_run = self.schedule.is_some() || self.on_lost != OnLost::Replace || self.is_system_task();
+
+        self.is_stated_job() || has_batch_key || is_run || self.gang
+    }
+
+    /// Whether the service has a port, a route or a health check.
+    pub(crate) fn has_server_key(&self) -> bool {
+        // A service without ports has an implicit one, with the number 0.
+        let has_port = self.ports.iter().any(|port| port.container > 0) || !self.metadata.expose.is_empty();
+        let has_check = self.container.health.as_ref().is_some_and(|check| check.test != Some(HealthTest::Nothing));
+
+        has_port || has_check || self.gets_requests()
+    }
+}
+
+impl AppSpec {
+    /// Whether the service `name` is meant to run to completion once this spec is admitted.
+    pub(crate) fn is_job(&self, name: &str) -> bool {
+        self.services.get(name).is_some_and(|service| service.may_end() && !self.serves(name, service))
+    }
+
+    /// Whether another service waits for the service `name` to complete.
+    pub(crate) fn awaits_completion_of(&self, name: &str) -> bool {
+        self.services.values().any(|other| other.depends_on.get(name) == Some(&Condition::ServiceCompletedSuccessfully))
+    }
+
+    fn serves(&self, name: &str, service: &ServiceSpec) -> bool {
+        if self.single_run || service.has_job_key() || self.awaits_completion_of(name) {
+            return false;
+        }
+        service.has_server_key() || self.services.values().any(|other| other.depends_on.contains_key(name))
+    }
+
+    /// Marks the servers whose tasks may end for good, and removes the mark from all other services.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_servers_marked(mut self) -> Self {
+        let is_server = |(name, service): (&String, &ServiceSpec)| service.may_end() && self.serves(name, service);
+        let marks: Vec<bool> = self.services.iter().map(is_server).collect();
+
+        for (service, mark) in self.services.values_mut().zip(marks) {
+            service.set_server(mark);
+        }
+        self
+    }
+
+    /// Clears [`ServiceSpec::is_stated_job`] where a service is a job anyway. Most jobs thus need no newer protocol.
+    #[doc(hidden)]
+    pub fn forget_evident_jobs(&mut self) {
+        let stated = self.services.iter().filter(|(_, service)| service.is_stated_job());
+        let stated: Vec<String> = stated.map(|(name, _)| name.clone()).collect();
+
+        for name in stated {
+            self.services.entry(name.clone()).and_modify(|service| service.set_stated_job(false));
+            let would_serve = self.services[&name].may_end() && !self.is_job(&name);
+            self.services.entry(name).and_modify(|service| service.set_stated_job(would_serve));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{PortSpec, Schedule};
+
+    fn worker() -> ServiceSpec {
+        ServiceSpec { restart: Restart::OnFailure, ports: vec![PortSpec::default()], ..ServiceSpec::default() }
+    }
+
+    fn web() -> ServiceSpec {
+        ServiceSpec { ports: vec![PortSpec { container: 80, ..PortSpec::default() }], ..worker() }
+    }
+
+    /// An app with the service `main`, for which another may wait.
+    fn app(main: ServiceSpec, awaited: Option<Condition>) -> AppSpec {
+        let depends_on = awaited.map(|condition| ("main".to_string(), condition)).into_iter().collect();
+        let other = ServiceSpec { depends_on, ..ServiceSpec::default() };
+        AppSpec { services: [("main".to_string(), main), ("other".to_string(), other)].into(), single_run: false }
+    }
+
+    #[test]
+    fn a_service_that_serves_is_no_job() {
+        let mut limited = web();
+        limited.batch.retries = Some(3);
+        let mut stated = web();
+        stated.set_stated_job(true);
+        let scheduled = ServiceSpec { schedule: Some(Schedule::default()), ..web() };
+
+        for (what, spec, is_job) in [
+            ("a port", app(web(), None), false),
+            ("on-failure:3", app(limited, None), false),
+            ("awaited to start", app(worker(), Some(Condition::ServiceStarted)), false),
+            ("only the implicit port", app(worker(), None), true),
+            ("awaited to complete", app(web(), Some(Condition::ServiceCompletedSuccessfully)), true),
+            ("a job mode", app(stated, None), true),
+            ("a schedule", app(scheduled, None), true),
+            ("a single run", AppSpec { single_run: true, ..app(web(), None) }, true),
+        ] {
+            let revision = spec.services["main"].revision();
+            let marked = spec.with_servers_marked();
+            let main = &marked.services["main"];
+            assert_eq!((main.is_batch(), main.revision()), (is_job, revision), "{what}");
+            assert!(main.finishes(Some(0)), "{what}");
+        }
+    }
+
+    #[test]
+    fn a_job_is_stated_only_if_it_would_serve() {
+        for (mut main, is_kept) in [(web(), true), (worker(), false)] {
+            main.set_stated_job(true);
+            let mut spec = app(main, None);
+            spec.forget_evident_jobs();
+            assert_eq!(spec.services["main"].is_stated_job(), is_kept);
+        }
+    }
+}
