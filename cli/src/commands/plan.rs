@@ -187,6 +187,7 @@ fn headline(service: &ServicePlan) -> String {
         Change::Created => "created",
         Change::Changed => "changed",
         Change::Removed => "removed",
+        Change::Unchanged if service.restarts > 0 || service.each_machine.is_some() => "unchanged",
         Change::Unchanged => return format!("{}: unchanged", service.service),
     };
     let number = [

@@ -5,11 +5,13 @@ mod anonymous;
 mod auto_resources;
 mod autoscale;
 mod host_paths;
+mod later_restarts;
 mod left_data;
 mod networks;
 mod port_variable;
 mod projects;
 mod secrets;
+mod servers;
 mod survival;
 mod wording;
 mod written_files;
@@ -111,10 +113,12 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
     let before = now.map_or(&nothing, |spec| &spec.services);
     let names: BTreeSet<&String> = before.keys().chain(then.services.keys()).collect();
     let services = names.into_iter().map(|name| service(name, before.get(name), then.services.get(name)));
+    let marked = then.clone().with_servers_marked();
     let notes = now
         .into_iter()
         .flat_map(|now| data_notes(app, now, then))
-        .chain(notes(then))
+        .chain(notes(&marked))
+        .chain(servers::notes(now, &marked))
         .chain(start_first_notes(app, then))
         .chain(anonymous::notes(then))
         .chain(host_paths::notes(then))
@@ -124,7 +128,12 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
         .chain(port_variable::notes(then))
         .chain(networks::notes(app, now, then))
         .collect();
-    Plan { app: app.into(), is_new: now.is_none(), services: services.collect(), notes }
+
+    let mut plan = Plan { app: app.into(), is_new: now.is_none(), services: services.collect(), notes };
+    if let Some(now) = now {
+        plan.add_later_restarts(now, then);
+    }
+    plan
 }
 
 fn service(name: &str, now: Option<&ServiceSpec>, then: Option<&ServiceSpec>) -> ServicePlan {
@@ -183,6 +192,9 @@ fn as_stored(then: &ServiceSpec, now: Option<&ServiceSpec>) -> ServiceSpec {
     then.restarts = now.restarts;
     let mut options = then.options().clone();
     options.route_history.clone_from(&now.options().route_history);
+    options.server = now.options().server;
+    // An earlier release stored a job without this mark.
+    options.job &= now.is_stated_job() || !now.is_batch();
     then.set_options(options);
     then.placement.image_architectures.clone_from(&now.placement.image_architectures);
     if let (Some(then), Some(now)) = (&mut then.schedule, &now.schedule) {

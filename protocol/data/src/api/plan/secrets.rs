@@ -39,6 +39,7 @@ impl Plan {
                 plan.each_machine = Some(TaskAction::Restarts);
             }
         }
+        self.add_network_guests(now, then);
     }
 }
 
