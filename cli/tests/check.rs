@@ -13,7 +13,7 @@ use rialto_protocol::event::{ClientRequest, Description};
 use rialto_protocol::model::resources::DISK_BYTES;
 use rialto_protocol::model::setting::{CLUSTER, SettingChange};
 use rialto_protocol::model::volume::Named;
-use rialto_protocol::model::{AppSpec, Condition, Resources};
+use rialto_protocol::model::{AppSpec, Condition, FailureAction, Resources, Sequence};
 use rialto_sim::World;
 use rialto_sim::foresee::check_losses;
 use rialto_sim::test_cluster::TestCluster;
@@ -129,6 +129,22 @@ fn the_patch_neither_copies_nor_bypasses_a_users_route() {
         let file = format!("services: {{web: {{image: a, x-rialto: {{routes: [{{host: a.test, port: 80{keys}}}]}}}}}}");
         let (_, patch, _) = Project::of(&file).run(&format!("check --patch {flags}"));
         assert!(patch.ends_with("\nservices: {}\n"), "{patch}");
+    }
+}
+
+#[test]
+fn a_routed_service_gets_a_rollback_and_starts_first_if_it_may_overlap() {
+    let route = "x-rialto: {routes: [{host: a.test, port: 80}]}";
+    for (keys, order) in [("restart: on-failure", Sequence::StartFirst), ("volumes: ['/data']", Sequence::StopFirst)] {
+        let mut project = Project::of(&format!("services: {{web: {{{READY}, {route}, {keys}}}}}"));
+        let is_found = |project: &Project| project.check().1.contains(&"no_rollback shop.web".to_string());
+        assert!(is_found(&project), "{keys}");
+
+        let first = project.patch("");
+        let pace = first.services["web"].rollout.pace(false);
+        assert_eq!((pace.failure_action, pace.order), (FailureAction::Rollback, order), "{keys}");
+        assert!(!is_found(&project), "{keys}");
+        assert_eq!(project.patch(""), first);
     }
 }
 

@@ -9,7 +9,7 @@ use crate::model::health::HealthTest;
 use crate::model::resources::MEMORY_BYTES;
 use crate::model::template::{self, Placeholder};
 use crate::model::volume::Named;
-use crate::model::{AppSpec, Mode, PortSpec, ServiceSpec, VolumeOptions};
+use crate::model::{AppSpec, FailureAction, Mode, PortSpec, Sequence, ServiceSpec, VolumeOptions};
 
 /// The number of machines that a lock group needs to survive the loss of any one.
 const MACHINES_FOR_FAILOVER: u32 = 3;
@@ -146,7 +146,7 @@ fn of_service(spec: &AppSpec, name: &str, volumes: &Volumes<'_>, known: &Knowled
     if let Some(places) = local_data(service, &[]) {
         all.push((Finding::LOCAL_DATA, format!("{name} uses {places}, which no other machine is known to have")));
     }
-    if service.is_batch() || service.schedule.is_some() {
+    if spec.is_job(name) || service.schedule.is_some() {
         return all;
     }
     let mut mirrors = volumes.iter().filter(|(_, one)| one.options.copies > 1 && one.services.contains(name));
@@ -155,7 +155,8 @@ fn of_service(spec: &AppSpec, name: &str, volumes: &Volumes<'_>, known: &Knowled
         all.push((Finding::REPLICAS_TOGETHER, text));
     }
     let test = service.container.health.as_ref().and_then(|check| check.test.as_ref());
-    if test.map_or(!known.checked.contains(name), |test| *test == HealthTest::Nothing) {
+    let is_checked = test.map_or(known.checked.contains(name), |test| *test != HealthTest::Nothing);
+    if !is_checked {
         all.push((
             Finding::NO_HEALTH_CHECK,
             format!("{name} has no health check, so it counts as ready when it hangs"),
@@ -167,7 +168,25 @@ fn of_service(spec: &AppSpec, name: &str, volumes: &Volumes<'_>, known: &Knowled
         all.push((Finding::NO_RESERVATION, text));
     }
     all.extend(plain_http(spec, name, service).map(|text| (Finding::NO_HTTPS, text)));
+    if service.gets_requests() && !survives_bad_release(service, is_checked) {
+        let text = format!("a bad release of {name} takes its routes down until somebody rolls it back");
+        all.push((Finding::NO_ROLLBACK, text));
+    }
     all
+}
+
+/// Whether an old task keeps serving, or returns by itself, when the tasks of a release fail.
+fn survives_bad_release(service: &ServiceSpec, is_checked: bool) -> bool {
+    let pace = service.rollout.pace(false);
+    let fewest = service.autoscale.map_or(service.replicas, |policy| policy.min);
+    let leaves_some = |replaced: u32| (1..fewest).contains(&replaced);
+    if pace.failure_action == FailureAction::Rollback || leaves_some(service.rollout.canary) {
+        return true;
+    }
+
+    // Without a health check, a broken task counts as ready, and the rollout goes on.
+    let starts_first = pace.order == Sequence::StartFirst && !service.container.mounts.has_per_replica();
+    is_checked && !service.gang && (starts_first || leaves_some(pace.parallelism))
 }
 
 fn plain_http(spec: &AppSpec, name: &str, service: &ServiceSpec) -> Option<String> {
@@ -207,8 +226,8 @@ pub fn local_data(service: &ServiceSpec, declared: &[String]) -> Option<String> 
     places.extend(disks.chain(hardware).map(|device| format!("the device {device}")));
     let own = mounts.templates().map(Named::name).filter(|name| is_of_machine(name));
     places.extend(own.map(|name| format!("the volume {name}")));
-    // A job starts with an empty one anyway.
-    if !service.is_batch() && service.schedule.is_none() {
+    // Each scheduled run starts with an empty one anyway.
+    if service.schedule.is_none() {
         let stated = mounts.volumes.iter().filter(|volume| volume.name.is_none()).map(|volume| &volume.path);
         let implied = declared.iter().filter(|path| path_fault(path).is_none() && !service.container.mounts_at(path));
         places.extend(stated.chain(implied).map(|path| format!("an anonymous volume at {path}")));

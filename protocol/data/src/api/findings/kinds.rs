@@ -77,6 +77,8 @@ kinds! {
     NO_RESERVATION = "no_reservation", Warning, None,
         "set `deploy.resources.reservations`; `rialto advise` recommends values";
     NO_HTTPS = "no_https", Warning, None, "add a route; `rialto check --patch --host NAME` writes one";
+    NO_ROLLBACK = "no_rollback", Warning, None,
+        "set `deploy.update_config.failure_action: rollback`; `rialto check --patch` writes it";
     NO_NOTIFICATION = "no_notification", Warning, None, "add a target with `rialto notify create ops --webhook URL`";
     NO_HEARTBEAT = "no_heartbeat", Warning, None, "run `rialto notify create pulse --cluster --heartbeat URL`";
 }
@@ -89,6 +91,7 @@ pub const ACCEPTED_BY_SERVICES: &[&str] = &[
     Finding::NO_HEALTH_CHECK,
     Finding::NO_HTTPS,
     Finding::NO_RESERVATION,
+    Finding::NO_ROLLBACK,
     Finding::PINNED,
     Finding::REPLICAS_TOGETHER,
 ];

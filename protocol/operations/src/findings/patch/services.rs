@@ -1,4 +1,4 @@
-//! The routes and the drill of a patch.
+//! The routes, the update policies and the drill of a patch.
 //!
 //! A route in a later file replaces the whole route of an earlier one, with its password and its address filter. A patch
 //! therefore repeats only what a patch has added, which a label of the service records.
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::api::findings::{Finding, web_port};
 use rialto_protocol::model::route::Route;
-use rialto_protocol::model::{AppSpec, PortSpec, ServiceSpec};
+use rialto_protocol::model::{AppSpec, FailureAction, PortSpec, ServiceSpec};
 use serde_json::json;
 
 use super::{Entries, Writer, extension, quoted};
@@ -16,6 +16,7 @@ use super::{Entries, Writer, extension, quoted};
 const LABEL: &str = "rialto.patch";
 const PORTS: &str = "ports";
 const DRILL: &str = "drill";
+const ROLLBACK: &str = "rollback";
 /// SSH, mail, DNS, databases and queues. A route never guesses these.
 const OTHER_PORTS: [u16; 10] = [22, 25, 53, 2181, 3306, 5432, 5672, 6379, 9092, 27017];
 
@@ -32,7 +33,8 @@ impl Writer<'_> {
         }
         let mut needs_drill = self.needs_drill();
         let mut entries = Entries::new();
-        for (name, service) in &self.spec.services {
+        let marked = self.spec.clone().with_servers_marked();
+        for (name, service) in &marked.services {
             let label = service.metadata.deploy_labels.get(LABEL);
             let earlier: BTreeSet<&str> = label.iter().flat_map(|words| words.split(' ')).collect();
             let own = self.routes_of(name, &earlier, routes.remove(name.as_str()).unwrap_or_default());
@@ -64,9 +66,18 @@ impl Writer<'_> {
             if !settings.is_empty() {
                 lines.extend(extension(settings));
             }
+
+            let is_found = self.cure(Finding::NO_ROLLBACK, &format!("{}.{name}", self.app));
+            // The findings are those of the app without the patch's routes.
+            let gets_first_route = !own.is_empty() && !service.gets_requests() && lacks_rollback(service);
+            let rolls_back = is_found || gets_first_route || earlier.contains(ROLLBACK);
+            added.extend(rolls_back.then_some(ROLLBACK));
+
             if !added.is_empty() {
                 let words = quoted(&added.join(" "));
-                lines.push(format!("deploy: {{labels: {{{LABEL}: {words}}}}}  # what the next patch repeats"));
+                lines.push("deploy:".into());
+                lines.extend(rolls_back.then(|| update_config(service)));
+                lines.push(format!("  labels: {{{LABEL}: {words}}}  # what the next patch repeats"));
                 entries.insert(name_in_file(name, service).into(), lines);
             }
         }
@@ -125,6 +136,26 @@ impl Writer<'_> {
 fn name_in_file<'a>(name: &'a str, service: &'a ServiceSpec) -> &'a str {
     let mut aliases = service.membership.aliases.iter().filter(|alias| alias.network.is_none());
     aliases.find(|alias| alias.name.replace('.', "-") == name).map_or(name, |alias| &alias.name)
+}
+
+fn lacks_rollback(service: &ServiceSpec) -> bool {
+    service.rollout.pace(false).failure_action != FailureAction::Rollback
+        && !service.is_batch()
+        && !service.accepts(Finding::NO_ROLLBACK)
+}
+
+/// The line below `deploy` with which a bad release does the least harm.
+fn update_config(service: &ServiceSpec) -> String {
+    // Two tasks must not write to the same files, and they cannot share a fixed port of their machine.
+    let mounts = &service.container.mounts;
+    let writes_files = mounts.host_data().next().is_some()
+        || !mounts.filesystems.is_empty()
+        || mounts.volumes.iter().any(|volume| !volume.read_only);
+    let takes_port = service.ports.iter().any(|port| port.host.is_some() && service.takes(port));
+    let is_exclusive = writes_files || takes_port || service.container.network.stable_address;
+
+    let order = if service.may_overlap() && !is_exclusive { ", order: start-first" } else { "" };
+    format!("  update_config: {{failure_action: rollback{order}}}  # undoes a bad release")
 }
 
 fn is_http(port: &PortSpec) -> bool {
