@@ -126,7 +126,9 @@ fn a_route_replaces_only_port_80() {
 #[test]
 fn the_patch_neither_copies_nor_bypasses_a_users_route() {
     for (keys, flags) in [("", ""), (", allow: [10.0.0.0/8]", "--host b.test")] {
-        let file = format!("services: {{web: {{image: a, x-rialto: {{routes: [{{host: a.test, port: 80{keys}}}]}}}}}}");
+        let deploy = "deploy: {update_config: {failure_action: rollback}}";
+        let route = format!("{{host: a.test, port: 80{keys}}}");
+        let file = format!("services: {{web: {{image: a, {deploy}, x-rialto: {{routes: [{route}]}}}}}}");
         let (_, patch, _) = Project::of(&file).run(&format!("check --patch {flags}"));
         assert!(patch.ends_with("\nservices: {}\n"), "{patch}");
     }
