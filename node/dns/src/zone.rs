@@ -144,7 +144,11 @@ pub fn find(view: View<'_>, place: &ZoneName) -> Lookup {
                 for task in &mut all.tasks {
                     task.ports.retain(|own| own.name.as_ref() == Some(port) && own.protocol == *protocol);
                 }
-                if all.ports.is_empty() { Lookup::Nothing } else { Lookup::Endpoints(all) }
+                if all.ports.is_empty() && all.tasks.iter().all(|task| task.ports.is_empty()) {
+                    Lookup::Nothing
+                } else {
+                    Lookup::Endpoints(all)
+                }
             }
             None => Lookup::Nothing,
         },
@@ -255,7 +259,7 @@ impl Zone {
                     }
                 };
                 if asks(RecordType::SRV) {
-                    let (targets, additional) = match whole.zip(target) {
+                    let (targets, additional) = match whole.zip(target).filter(|_| has_uniform_ports(&endpoints)) {
                         Some((address, target)) => whole_targets(&target, address, &endpoints.ports),
                         None => self.targets(&endpoints.tasks, offset),
                     };
@@ -329,6 +333,16 @@ fn child(labels: &[&str]) -> Option<Name> {
 
 fn machine_name(machine: &str) -> Option<Name> {
     child(&[machine, MACHINE])
+}
+
+/// Whether all tasks have the service's ports. Otherwise its virtual address, which leads to any task, is no SRV target.
+fn has_uniform_ports(endpoints: &Endpoints) -> bool {
+    let wanted: BTreeSet<u16> = endpoints.ports.iter().map(|port| port.container).filter(|port| *port > 0).collect();
+    let is_alike = |task: &Endpoint| {
+        let own: BTreeSet<u16> = task.ports.iter().map(|port| port.container).filter(|port| *port > 0).collect();
+        own == wanted
+    };
+    endpoints.tasks.iter().all(is_alike)
 }
 
 /// Returns the SRV records of a service's ports at its virtual address.
@@ -523,6 +537,12 @@ mod tests {
         assert_eq!(texts(&srv.answers), ["SRV 0 1 80 web.shop.rialto.internal."]);
         assert_eq!(texts(&srv.additional), ["A 10.216.0.9"]);
         assert_eq!(answer(RecordType::A, found(vec![]), 0).answers, [], "a service without tasks has no address");
+
+        let mut old = task("2", "10.208.8.2");
+        old.ports[0].container = 81;
+        let mixed = answer(RecordType::SRV, found(vec![task("1", "10.208.4.2"), old]), 0);
+        let own_ports = ["SRV 0 1 80 1.web.shop.rialto.internal.", "SRV 0 1 81 2.web.shop.rialto.internal."];
+        assert_eq!(texts(&mixed.answers), own_ports);
 
         let zone = Zone::new("m1");
         let of_tasks = |kind| {

@@ -24,6 +24,9 @@ pub type Tasks = Vec<(Ipv4Addr, u16)>;
 /// The published ports of this machine and the backends of each.
 pub type PortMap = BTreeMap<HostPorts, Tasks>;
 
+/// A wish for ports: its rank, the app and the service of an ingress port, the ports, and their backends.
+type Wish<'a> = (u8, Option<(&'a str, &'a str)>, HostPorts, Tasks);
+
 /// Returns the ingress ports of a service, each with its first task port.
 pub fn of_service(service: &ServiceNet) -> impl Iterator<Item = (HostPorts, u16)> {
     let single = service.ingress.iter().map(|(port, protocol, target)| (HostPorts::one(*port, protocol), *target));
@@ -33,25 +36,40 @@ pub fn of_service(service: &ServiceNet) -> impl Iterator<Item = (HostPorts, u16)
 /// Returns the ports published on this machine: ingress ports, and the host ports of local tasks.
 ///
 /// If two apps want the same port, the first by namespace and name gets it. A peer that knew of the first app would
-/// have rejected the second.
+/// have rejected the second. A port that only earlier revisions publish yields to all others.
 pub fn published_ports(apps: &BTreeMap<String, AppNet>) -> PortMap {
-    let (mut published_ports, mut taken) = (PortMap::new(), Holders::default());
-    let mut publish = |ports: HostPorts, tasks: Tasks| {
-        if taken.of(&ports).is_none() {
-            taken.add(ports.clone(), ());
-            published_ports.insert(ports, tasks);
-        }
-    };
     let mut apps: Vec<(&String, &AppNet)> = apps.iter().collect();
     apps.sort_by_key(|(key, _)| unqualify(key));
-    for service in apps.iter().flat_map(|(_, app)| &app.services) {
-        for (ports, target) in of_service(service) {
-            publish(ports, service.tasks.iter().map(|task| (*task, target)).collect());
+
+    let mut wishes: Vec<Wish<'_>> = Vec::new();
+    for (key, app) in apps {
+        for service in &app.services {
+            let rank = if service.is_former() { 2 } else { 0 };
+            for (ports, target) in of_service(service) {
+                let tasks = service.tasks.iter().map(|task| (*task, target)).collect();
+                wishes.push((rank, Some((key.as_str(), service.name.as_str())), ports, tasks));
+            }
+        }
+        for task in &app.here {
+            for port in &task.lent {
+                wishes.push((1, None, port.host_ports(), vec![(task.address, port.container)]));
+            }
         }
     }
-    for task in apps.iter().flat_map(|(_, app)| &app.here) {
-        for port in &task.lent {
-            publish(port.host_ports(), vec![(task.address, port.container)]);
+    wishes.sort_by_key(|(rank, ..)| *rank);
+
+    let (mut published_ports, mut taken) = (PortMap::new(), Holders::<Option<(&str, &str)>>::default());
+    for (_, service, ports, tasks) in wishes {
+        match taken.of(&ports).copied() {
+            None => {
+                taken.add(ports.clone(), service);
+                published_ports.insert(ports, tasks);
+            }
+            // The tasks of another revision listen on another container port.
+            Some(Some(holder)) if Some(holder) == service => {
+                published_ports.entry(ports).and_modify(|known| known.extend(tasks));
+            }
+            Some(_) => {}
         }
     }
     published_ports
@@ -127,4 +145,28 @@ pub fn to_published(ports: &HostPorts, tasks: &[(Ipv4Addr, u16)]) -> Vec<String>
         }
     };
     vec![format!("ct mark set ct mark or {PUBLISHED_MARK}"), format!("meta l4proto {} {translation}", ports.protocol)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_entries_of_one_service_share_a_port_and_a_former_one_yields() {
+        let task = |number: u8| Ipv4Addr::new(10, 208, 0, number);
+        let entry = |name: &str, number: u8, target: u16| ServiceNet {
+            name: name.into(),
+            address: None,
+            tasks: vec![task(number)],
+            ingress: vec![(8080, "tcp".into(), target)],
+            other_ingress: Vec::new(),
+        };
+        let app = |services| AppNet { services, ..AppNet::default() };
+        let apps = BTreeMap::from([
+            ("a".to_owned(), app(vec![entry(&ServiceNet::former_name("web"), 1, 80)])),
+            ("b".to_owned(), app(vec![entry("web", 2, 3000), entry("web", 3, 8000), entry("other", 4, 80)])),
+            ("c".to_owned(), app(vec![entry("web", 5, 80)])),
+        ]);
+        assert_eq!(published_ports(&apps)[&HostPorts::one(8080, "tcp")], [(task(2), 3000), (task(3), 8000)]);
+    }
 }

@@ -38,6 +38,7 @@ pub mod holds;
 mod image_builds;
 mod image_uses;
 mod images;
+mod ingress;
 mod invitations;
 mod lookup;
 mod machine_pools;

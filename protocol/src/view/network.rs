@@ -13,7 +13,9 @@ pub use crate::model::desired_network::{AppNet, MachineNet, Machines, ServiceNet
 use crate::model::namespace::{qualify, unqualify};
 use crate::model::{ClaimState, PortSpec, Range};
 use crate::view::View;
+use crate::view::ingress::{former_nets, publish};
 use crate::view::network_members::INTERNAL;
+use crate::view::outgoing::addresses;
 
 impl View<'_> {
     /// The machines of the task network.
@@ -72,32 +74,30 @@ impl View<'_> {
                 if service.address.is_none() && service.ingress().next().is_none() {
                     continue;
                 }
-                let (mut ingress, mut other_ingress) = (Vec::new(), Vec::new());
                 let predecessors = self.predecessors(app, name, service);
                 let is_lent =
                     |port: &PortSpec| predecessors.iter().any(|(_, old)| port.host_ports() == Some(old.host_ports()));
-                for port in service.ports.iter().filter(|port| !service.takes(port) && !is_lent(port)) {
-                    match port.host {
-                        Some(host) if port.is_plain() => ingress.push((host, port.protocol.clone(), port.container)),
-                        host => other_ingress.extend(host.map(|host| port.bind(host, true))),
-                    }
-                }
-                let tasks = self.backends(app, name);
+                let published = service.ports.iter().filter(|port| !service.takes(port) && !is_lent(port));
+                let published = published.filter_map(|port| Some(port.bind(port.host?, true))).collect();
+                let backends = self.backend_claims(app, name);
+                let tasks = addresses(&backends);
                 // A finished run is kept for a while, but its ports are released.
                 if document.spec.single_run && tasks.is_empty() {
                     continue;
                 }
+                let (ingress, other_ingress) = (Vec::new(), Vec::new());
+                let mut whole =
+                    ServiceNet { name: name.clone(), address: service.address, tasks, ingress, other_ingress };
+                let parts = publish(&mut whole, published, &backends);
+                let revision = document.revisions.get(name).copied().unwrap_or_default();
+
                 let net = apps.entry(key(app)).or_default();
-                net.services.push(ServiceNet {
-                    name: name.clone(),
-                    address: service.address,
-                    tasks,
-                    ingress,
-                    other_ingress,
-                });
+                net.services.push(whole);
+                net.services.extend(parts);
+                net.services.extend(former_nets(&document.spec, name, revision, &backends));
                 net.services.extend(self.replica_nets(app, name, service));
                 net.services.extend(self.far_net(app, name));
-                net.services.extend(predecessors.iter().map(|(old, port)| self.predecessor_net(app, old, port)));
+                net.services.extend(predecessors.iter().flat_map(|(old, port)| self.predecessor_nets(app, old, port)));
             }
         }
         // These come last, because the first service with an address gets it.

@@ -6,6 +6,7 @@
 use std::net::Ipv4Addr;
 
 use super::View;
+use super::ingress::publish;
 use super::network::ServiceNet;
 use crate::base::ids::AppId;
 use crate::ledger::Document;
@@ -16,9 +17,14 @@ use crate::steward::slot::serves;
 impl View<'_> {
     /// The sorted addresses of a service's tasks that get this machine's new connections.
     pub(super) fn backends(&self, app: &AppId, service: &str) -> Vec<Ipv4Addr> {
+        addresses(&self.backend_claims(app, service))
+    }
+
+    /// The claims behind [`View::backends`].
+    pub(super) fn backend_claims(&self, app: &AppId, service: &str) -> Vec<&ClaimEntry> {
         let (near, far) = self.near_and_far(app, service);
         // A machine without a task network gives its tasks no address.
-        Some(addresses(&near)).filter(|tasks| !tasks.is_empty()).unwrap_or_else(|| addresses(&far))
+        if near.iter().any(|entry| entry.claim.address.is_some()) { near } else { far }
     }
 
     /// The healthy tasks that get no new connections only because they are far. No address or port leads to the entry.
@@ -70,17 +76,16 @@ impl View<'_> {
     }
 
     /// A published port that the tasks of its previous service still serve.
-    pub(super) fn predecessor_net(&self, app: &AppId, name: &str, port: &PortBinding) -> ServiceNet {
-        let (mut ingress, mut other_ingress) = (Vec::new(), Vec::new());
-        match port.host_ip.is_none() && port.following == 0 {
-            true => ingress.push((port.host, port.protocol.clone(), port.container)),
-            false => other_ingress.push(port.clone()),
-        }
-        ServiceNet { name: name.into(), address: None, tasks: self.backends(app, name), ingress, other_ingress }
+    pub(super) fn predecessor_nets(&self, app: &AppId, name: &str, port: &PortBinding) -> Vec<ServiceNet> {
+        let backends = self.backend_claims(app, name);
+        let (tasks, ingress, other_ingress) = (addresses(&backends), Vec::new(), Vec::new());
+        let mut whole = ServiceNet { name: name.into(), address: None, tasks, ingress, other_ingress };
+        let parts = publish(&mut whole, vec![port.clone()], &backends);
+        if parts.is_empty() { vec![whole] } else { parts }
     }
 }
 
-fn addresses(entries: &[&ClaimEntry]) -> Vec<Ipv4Addr> {
+pub(super) fn addresses(entries: &[&ClaimEntry]) -> Vec<Ipv4Addr> {
     let mut tasks: Vec<Ipv4Addr> = entries.iter().filter_map(|entry| entry.claim.address).collect();
     tasks.sort_unstable();
     tasks.dedup();

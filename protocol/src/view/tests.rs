@@ -14,7 +14,8 @@ use crate::model::app::STEWARD;
 use crate::model::change::ChangeKind;
 use crate::model::volume::{Named, VolumeMount};
 use crate::model::{
-    AppSpec, Claim, Health, Outcome, RequestedRun, Restart, RolloutCommand, RolloutRequest, Schedule, ServiceSpec,
+    AppSpec, Claim, Health, Outcome, PortSpec, RequestedRun, Restart, RolloutCommand, RolloutRequest, Schedule,
+    ServiceSpec,
 };
 use crate::view::explain::Subject;
 use crate::wire::Stamp;
@@ -104,6 +105,33 @@ fn a_task_has_its_names_while_it_starts_next_to_a_healthy_one() {
     assert_eq!(addresses(view.resolve_for(&client, "work-2")), ["10.208.0.2"]);
     assert_eq!(addresses(view.slot_endpoints("job", "work", "2")), ["10.208.0.2"]);
     assert_eq!(view.resolve_for(&client, "work-3"), None);
+}
+
+#[test]
+fn a_published_port_leads_to_the_container_port_of_each_revision() {
+    let port = |host, container| PortSpec { host: Some(host), container, protocol: "tcp".into(), ..Default::default() };
+    let service = ServiceSpec { ports: vec![port(8080, 3000)], ..work(2) };
+    let task = |slot: u8, revision: u64, host: u16, container: u16| {
+        let running = claim(&service, slot.into(), ClaimState::Running);
+        let task = TaskId { slot: slot.to_string(), ..running.task.clone() };
+        let ports = vec![port(host, container).bind(host, true)];
+        (ME, Claim { task, revision, ports, address: Some([10, 208, 0, slot].into()), ..running })
+    };
+    let published = |claims| {
+        let brain = peer(&service, None, claims);
+        let mut found = Vec::new();
+        for net in brain.view(brain.now()).network_apps(None).into_values().flat_map(|app| app.services) {
+            for (host, _, container) in &net.ingress {
+                found.extend(net.tasks.iter().map(|task| (*host, task.octets()[3], *container)));
+            }
+        }
+        found
+    };
+
+    let new = || task(2, service.revision(), 8080, 3000);
+    assert_eq!(published(vec![task(1, 7, 8080, 8000)]), [(8080, 1, 8000)]);
+    assert_eq!(published(vec![task(1, 7, 8080, 8000), new()]), [(8080, 2, 3000), (8080, 1, 8000)]);
+    assert_eq!(published(vec![task(1, 7, 9090, 8000), new()]), [(8080, 2, 3000), (9090, 1, 8000)]);
 }
 
 #[test]

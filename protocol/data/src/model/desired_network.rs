@@ -53,7 +53,8 @@ pub struct AppNet {
     pub here: Vec<TaskNet>,
 }
 
-/// A service and its backends.
+/// A service and its backends. While its tasks differ in their ports, further entries with its name and without an
+/// address have the tasks of each container port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceNet {
     pub name: String,
@@ -65,6 +66,23 @@ pub struct ServiceNet {
     pub ingress: Vec<(u16, String, u16)>,
     /// The other ingress ports: ranges, and ports at one address.
     pub other_ingress: Vec<PortBinding>,
+}
+
+/// The start of a [`ServiceNet::former_name`]. No service's name has a space.
+const FORMER: &str = "former ";
+
+impl ServiceNet {
+    /// The name of an entry whose ports only earlier revisions of a service publish.
+    #[doc(hidden)]
+    pub fn former_name(service: &str) -> String {
+        format!("{FORMER}{service}")
+    }
+
+    /// Whether the entry has a [`ServiceNet::former_name`]. Any other user of its ports comes first.
+    #[doc(hidden)]
+    pub fn is_former(&self) -> bool {
+        self.name.starts_with(FORMER)
+    }
 }
 
 /// A task on this machine.
