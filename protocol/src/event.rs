@@ -191,6 +191,12 @@ pub enum ClientRequest {
         scope: Scope,
         name: String,
     },
+    /// Reports that this machine's network rules no longer lead to these
+    /// [stopping tasks](crate::view::View::withdrawals). After the first report, which may be empty, the brain confirms a
+    /// stop to its machine only on such a report. The reply is [`crate::effect::Reply::Done`].
+    RulesApplied {
+        withdrawn: Vec<(PeerId, ClaimId)>,
+    },
 }
 
 /// The change of a [`ClientRequest::Services`].

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::ids::{AppId, PeerId};
+use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::base::injected_bug::InjectedBug;
 use crate::base::order::OrderBy;
 use crate::base::table::Table;
@@ -106,6 +106,13 @@ impl View<'_> {
             apps.entry(key(&document.app)).or_default().services.extend(outgoing);
         }
         apps
+    }
+
+    /// The stopping tasks of the named apps, or of all apps, whose machines wait until this one's rules follow
+    /// [`View::network_apps`].
+    pub fn withdrawals(&self, only: Option<&BTreeSet<String>>) -> Vec<(PeerId, ClaimId)> {
+        let wanted = self.brain.agent.withdrawals().filter(|(_, _, app)| is_selected(only, app));
+        wanted.map(|(owner, claim, _)| (owner, claim)).collect()
     }
 
     fn add_members(&self, app: &AppId, net: &mut AppNet) {

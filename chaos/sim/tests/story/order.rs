@@ -295,6 +295,22 @@ fn a_renamed_service_hands_its_port_over_without_a_gap() {
 }
 
 #[test]
+fn a_task_stops_only_after_a_busy_machine_has_stopped_sending_to_it() {
+    let keys = |version: u32| on(0, &format!("ports: ['8080:80'], environment: {{V: '{version}'}}"));
+    let mut cluster = started(3, &[("web", &keys(1))]);
+    let old = *tasks(&cluster, "web")[0].0;
+    let busy = if cluster.steward(APP) == 1 { 2 } else { 1 };
+    cluster.world.pause(busy, 2_000);
+    deploy(&mut cluster, &[("web", &keys(2))]);
+
+    let runs = |cluster: &TestCluster| {
+        tasks(cluster, "web").iter().any(|(id, one)| **id == old && one.phase == Phase::Running)
+    };
+    cluster.wait("the stop of the old task", 30_000, |cluster| !runs(cluster));
+    assert!(!cluster.world.machines[busy].paused, "the task stopped while a machine still led to it");
+}
+
+#[test]
 fn a_renamed_service_makes_way_if_both_cannot_run_together() {
     for keys in ["volumes: ['data:/data']", "deploy: {resources: {reservations: {cpus: '3'}}}"] {
         let keys = format!("ports: ['8080:80'], {keys}");

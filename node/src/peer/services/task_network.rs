@@ -11,6 +11,8 @@ use rialto_node_driver::updates::Scope;
 use rialto_node_network::{DNS_PORT, Network, Reconciler, Separation};
 use rialto_node_runner::{Failure, Name, OrClosed, failed, succeeded};
 use rialto_node_tunnel::client::Tunnel;
+use rialto_protocol::base::ids::{ClaimId, PeerId};
+use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::desired_network::{HostPort, Pair, Tenancy};
 use rialto_protocol::model::listeners::Listeners;
 use rialto_protocol::model::network::Subnet;
@@ -53,6 +55,8 @@ struct Reading {
     apps: BTreeMap<String, AppNet>,
     /// The host ports of the same apps.
     host_ports: BTreeMap<String, Vec<HostPort>>,
+    /// The stopping tasks of the same apps whose machines wait for this update.
+    withdrawals: Vec<(PeerId, ClaimId)>,
 }
 
 /// The part of a [`Reading`] that belongs to no app.
@@ -82,6 +86,7 @@ fn read_network(view: View<'_>, only: Option<&BTreeSet<String>>, is_tick: bool, 
         serves_on_host: has_tunnel && view.has_task_on_host_network(),
         apps: view.network_apps(only),
         host_ports: view.network_host_ports(only),
+        withdrawals: view.withdrawals(only),
     }
 }
 
@@ -160,14 +165,18 @@ async fn follow(cx: &Context, network: &Network, listeners: Listeners, etcd: Opt
     // Whether only a change of the brain's view has followed a successful update. Most such changes leave the network alone.
     let mut is_settled = false;
 
+    // From here on, the brain leaves the confirmation of stops to this loop.
+    confirm(cx, Vec::new()).await;
+
     loop {
         let only = match &scope {
             Scope::Everything => None,
             Scope::Apps(names) => Some(names.clone()),
         };
         let has_tunnel = tunnel.borrow().is_wanted || tunnel.borrow().announcement.is_some();
-        let reading = cx.watch(move |view| read_network(view, only.as_ref(), is_tick, has_tunnel)).await?;
+        let mut reading = cx.watch(move |view| read_network(view, only.as_ref(), is_tick, has_tunnel)).await?;
         is_tick = false;
+        let withdrawn = std::mem::take(&mut reading.withdrawals);
 
         if let Some(round_trip_ms) = reading.round_trip_ms {
             network.set_round_trip_ms(round_trip_ms);
@@ -180,6 +189,11 @@ async fn follow(cx: &Context, network: &Network, listeners: Listeners, etcd: Opt
         match &applied {
             Ok(()) => succeeded(),
             Err(error) => failed(format!("cannot configure the task network: {error}")),
+        }
+
+        // After a failure, the machines of these tasks stop them when their wait ends.
+        if applied.is_ok() && !withdrawn.is_empty() {
+            confirm(cx, withdrawn).await;
         }
 
         is_settled = false;
@@ -213,6 +227,11 @@ async fn follow(cx: &Context, network: &Network, listeners: Listeners, etcd: Opt
         scope = updates.since(last_count);
         last_count = updates.count();
     }
+}
+
+/// Tells the brain that the rules no longer lead to these tasks. A lost report only delays their stop.
+async fn confirm(cx: &Context, withdrawn: Vec<(PeerId, ClaimId)>) {
+    let _ = cx.handle.submit(ClientRequest::RulesApplied { withdrawn }).await;
 }
 
 /// A token bucket for updates, represented by the time at which it is full again.

@@ -1,10 +1,10 @@
 //! The messages with which stewards learn of the load on services: the requests that the machines' proxies serve, and the
-//! peak use of tasks. They need protocol 4.
+//! peak use of tasks. They need protocol 4. Those about a stopping task need protocol 6.
 
 use rialto_sizing::Summary;
 use serde::{Deserialize, Serialize};
 
-use crate::base::ids::AppId;
+use crate::base::ids::{AppId, ClaimId};
 use crate::model::traffic::Traffic;
 
 /// A message about the load on services.
@@ -20,6 +20,10 @@ pub enum TrafficMessage {
     Idle { app: AppId, service: String, round: u64, idle_ms: u64 },
     /// To a steward: by app and service, the peaks of the sender's tasks that the ledger lacks.
     Peaks(Vec<(AppId, String, Summary)>),
+    /// From the machine of a stopping task: it asks for [`TrafficMessage::Withdrawn`].
+    Withdraw { claim: ClaimId },
+    /// The response: the sender leads no new connections to that task.
+    Withdrawn { claim: ClaimId },
 }
 
 impl TrafficMessage {
@@ -29,6 +33,8 @@ impl TrafficMessage {
             Self::IdleQuery { .. } => "idle_query",
             Self::Idle { .. } => "idle",
             Self::Peaks(_) => "peaks",
+            Self::Withdraw { .. } => "withdraw",
+            Self::Withdrawn { .. } => "withdrawn",
         }
     }
 }

@@ -23,6 +23,7 @@
 //! - `container`: adapts a container to this machine and to its namespace.
 //! - `cpu`: reports the CPU use of autoscaled tasks.
 //! - `stop`: stops tasks, after a drain period where one is configured.
+//! - `senders`: extends that period until the other machines have stopped sending traffic to the task.
 //! - `open_requests`: extends that period until the requests from proxies have ended.
 //! - `order`: holds back a stop until the task's dependents have ended.
 //! - `file_servers`: stops the clients of a file server before it.
@@ -73,6 +74,7 @@ mod replicas;
 mod resize;
 mod rights;
 mod samples;
+mod senders;
 mod shared_network;
 mod spare;
 mod start_rate;
@@ -121,6 +123,7 @@ pub(crate) struct Agent {
     rights: rights::Rights,
     permits: permits::PermitState,
     order: order::StopOrder,
+    senders: senders::Senders,
     orphans: orphans::Orphans,
     proxy: traffic::ProxyUse,
     peaks: peaks::Peaks,
@@ -182,6 +185,7 @@ impl Agent {
             .chain(self.rights.deadline())
             .chain(self.permits.deadline())
             .chain(self.order.deadline())
+            .chain(self.senders.deadline())
             .chain(self.bidder.deadline())
             .min()
     }
@@ -261,6 +265,7 @@ impl Agent {
         self.permits_tick(env);
         self.stop_deferred(env);
         self.release_stops(env);
+        self.senders_tick(env);
         self.stop_drained(env);
         self.stop_overdue(env);
         self.rights_tick(env);

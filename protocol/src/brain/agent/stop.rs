@@ -75,6 +75,7 @@ impl Agent {
         if !may_wait(env, why) {
             // An earlier stop may be waiting for the task's guests.
             self.order.hosts.remove(&id);
+            self.senders.cancel(&id);
         }
         let Some(mine) = self.bidder.claims.get_mut(&id) else { return };
         if mine.claim.state >= ClaimState::Stopping {
@@ -88,6 +89,7 @@ impl Agent {
         }
         let claim = mine.claim.clone();
         self.write_claim(env, &claim, Urgency::Now);
+        self.poll_senders(env, &claim, why, drain_ms);
         let drained_ms = env.cx.now().ms + drain_ms;
         let guests = if may_wait(env, why) { self.leading_guests(env, id) } else { Vec::new() };
         let guests_ms = guests.into_iter().map(|(_, stop_ms)| stop_ms).max();
@@ -177,6 +179,10 @@ impl Agent {
             self.draining.iter().filter(|(_, until_ms)| **until_ms <= now).map(|(id, _)| *id).collect();
         for id in over {
             self.draining.remove(&id);
+            if self.awaits_senders(&id) {
+                self.draining.insert(id, now + REVIEW_MS);
+                continue;
+            }
             if self.await_requests(env, id) {
                 continue;
             }

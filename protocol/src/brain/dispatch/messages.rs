@@ -22,7 +22,7 @@ impl Brain {
             PeerMessage::Run(message) => self.confined.receive(&mut self.env, &mut self.agent, from, message),
             PeerMessage::Failover(message) => failover_received(&mut self.env, &mut self.agent, from, message),
             PeerMessage::Traffic(message) => {
-                traffic_received(&mut self.env, &self.agent, &mut self.steward, from, message)
+                traffic_received(&mut self.env, &mut self.agent, &mut self.steward, from, message)
             }
             _ => unreachable!(),
         }
@@ -148,7 +148,7 @@ fn failover_received(env: &mut Env, agent: &mut Agent, from: PeerId, message: Fa
 }
 
 /// Routes a message about traffic, unless its sender is no member.
-fn traffic_received(env: &mut Env, agent: &Agent, steward: &mut Steward, from: PeerId, message: TrafficMessage) {
+fn traffic_received(env: &mut Env, agent: &mut Agent, steward: &mut Steward, from: PeerId, message: TrafficMessage) {
     if !is_member(env, &from) {
         return;
     }
@@ -160,6 +160,8 @@ fn traffic_received(env: &mut Env, agent: &Agent, steward: &mut Steward, from: P
         TrafficMessage::Idle { app, service, round, idle_ms } => {
             steward.handle_idle(env, from, (&app, &service), round, idle_ms);
         }
+        TrafficMessage::Withdraw { claim } => agent.handle_withdraw(env, from, claim),
+        TrafficMessage::Withdrawn { claim } => agent.handle_withdrawn(env, from, claim),
         _ => unreachable!(),
     }
 }

@@ -41,6 +41,10 @@ impl Brain {
             ClientRequest::RouteSettings { user, change } => resources::change_route_settings(env, id, &user, change),
             ClientRequest::Certificates(change) => resources::change_certificates(env, id, change),
             ClientRequest::Floating { address, change } => resources::change_floating(env, id, address, change),
+            ClientRequest::RulesApplied { withdrawn } => {
+                self.agent.rules_applied(env, withdrawn);
+                env.cx.emit(Action::Reply { request: id, reply: Ok(Reply::Done) });
+            }
 
             // The cluster.
             ClientRequest::ClusterBackup { at, change } => resources::change_backups(env, id, at, change),
