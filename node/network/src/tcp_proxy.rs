@@ -1,13 +1,14 @@
 //! Proxies the TCP connections to a published port that the kernel does not translate.
 //!
 //! A client sees what a direct connection would show. The port refuses connections while it has no task, and a
-//! connection that fails at one end is reset at the other.
+//! connection that fails at one end is reset at the other. If this process ends, both ends are reset.
 
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use nix::libc::linger;
 use nix::sys::socket::{Backlog, Shutdown, listen, setsockopt, shutdown, sockopt};
 use rialto_node_base::background;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
@@ -67,11 +68,11 @@ async fn accept(listener: &TcpListener, backends: &Backends, departures: &Depart
                 continue;
             }
         };
+        // A reset keeps an end from taking a cut stream for a complete one. It is the default, because this process may
+        // end at any time.
+        let _ = client.set_zero_linger();
         // Reset excess connections, so that the client can try elsewhere instead of hanging in the backlog.
-        let Ok(permit) = backends.clients.clone().try_acquire_owned() else {
-            let _ = client.set_zero_linger();
-            continue;
-        };
+        let Ok(permit) = backends.clients.clone().try_acquire_owned() else { continue };
         let mut tasks = backends.tasks.borrow().clone();
         turn = (turn + 1) % tasks.len().max(1);
         tasks.rotate_left(turn);
@@ -79,12 +80,13 @@ async fn accept(listener: &TcpListener, backends: &Backends, departures: &Depart
         let patience = backends.round_trip.wait(CONNECTING_MAX, 6);
         background::spawn(async move {
             let _permit = permit;
-            let Some((address, mut task)) = connect(tasks, offset, patience).await else {
-                let _ = client.set_zero_linger();
-                return;
-            };
-            if relay(&mut client, &mut task, departures.of(address)).await.is_err() {
-                let _ = (client.set_zero_linger(), task.set_zero_linger());
+            let Some((address, mut task)) = connect(tasks, offset, patience).await else { return };
+            let _ = task.set_zero_linger();
+            if relay(&mut client, &mut task, departures.of(address)).await.is_ok() {
+                // Both streams are complete, so the kernel must deliver the rest of them.
+                for end in [&client, &task] {
+                    let _ = setsockopt(end, sockopt::Linger, &linger { l_onoff: 0, l_linger: 0 });
+                }
             }
         });
     }
@@ -158,6 +160,25 @@ mod tests {
         let _served = task.accept().await.unwrap();
         let second = async { TcpStream::connect(address).await?.read(&mut [0; 1]).await };
         assert_eq!(second.await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+    }
+
+    #[test]
+    fn a_connection_is_reset_when_the_proxy_ends() {
+        use std::io::{Read, Write};
+
+        let task = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (_sender, receiver) = watch::channel(vec![(Ipv4Addr::LOCALHOST, task.local_addr().unwrap().port())]);
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        runtime.spawn(async move { proxy(listener, Backends::of(receiver, 1), Departures::default()).await });
+
+        let (mut served, _) = task.accept().unwrap();
+        served.write_all(b"row").unwrap();
+        client.read_exact(&mut [0; 3]).unwrap();
+        drop(runtime);
+        assert_eq!(client.read(&mut [0; 1]).unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     }
 
     #[tokio::test]

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
+use nix::libc::linger;
+use nix::sys::socket::{setsockopt, sockopt};
 use rialto_node_base::background;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{Decoder, Failed, Frame};
@@ -153,6 +155,8 @@ fn connect(addresses: impl Iterator<Item = IpAddr>, port: u16) -> io::Result<Tcp
 
 /// Converts between a session's frames and a connection's bytes.
 async fn carry(session: DuplexStream, mut stream: TcpStream) {
+    // A reset keeps the task from taking cut input for complete input, even if this process is killed.
+    let _ = stream.set_zero_linger();
     let ((mut from_client, mut to_client), (mut from_task, mut to_task)) = (split(session), stream.split());
     let input_ended = Notify::new();
     // It completes when the client is gone. A failed write does not end the output, which may explain that failure.
@@ -162,6 +166,9 @@ async fn carry(session: DuplexStream, mut stream: TcpStream) {
             match decoder.pull() {
                 Ok(Some(Frame::Input(bytes))) if to_task.write_all(&bytes).await.is_ok() => {}
                 Ok(Some(Frame::Input(_) | Frame::InputEnd)) => {
+                    // The input is complete, so the kernel must deliver the rest of it.
+                    let socket: &TcpStream = to_task.as_ref();
+                    let _ = setsockopt(socket, sockopt::Linger, &linger { l_onoff: 0, l_linger: 0 });
                     let _ = to_task.shutdown().await;
                     input_ended.notify_one();
                 }

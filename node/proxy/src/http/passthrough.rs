@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use socket2::SockRef;
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -40,7 +41,14 @@ impl Passage {
         let mut task = self.connect(worker).await?;
         task.write_all(&start).await.ok()?;
         drop((self, start));
-        copy_bidirectional(&mut stream, &mut task).await.ok().map(drop)
+
+        // Until both directions are complete, closing resets them, even if this process is killed.
+        let _ = (stream.set_zero_linger(), task.set_zero_linger());
+        copy_bidirectional(&mut stream, &mut task).await.ok()?;
+        for end in [&stream, &task] {
+            let _ = SockRef::from(end).set_linger(None);
+        }
+        Some(())
     }
 
     /// Tries each task once. It waits while the service has none but expects one.
