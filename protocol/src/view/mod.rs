@@ -58,6 +58,7 @@ mod overview;
 mod paths;
 mod places;
 mod pool_demand;
+mod port_warnings;
 pub mod proxies;
 mod reach;
 mod readiness;

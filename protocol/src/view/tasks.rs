@@ -302,6 +302,7 @@ impl View<'_> {
     fn claim_row(&self, entry: &ClaimEntry) -> TaskRow {
         let claim = &entry.claim;
         let task = &claim.task;
+        let is_warning = |reason: &str| claim.health.serves() && crate::model::closed_ports::is_description(reason);
         let ports = claim.ports.iter().map(|port| PortRow {
             name: port.name.clone(),
             host: port.host,
@@ -321,7 +322,8 @@ impl View<'_> {
             started_at: claim.started_at.map(rfc3339),
             exit_code: claim.exit_code,
             claim: Some(claim.id.hex()),
-            reason: self.absence(entry).or_else(|| claim.reason.clone()),
+            // Clients take a running task with a reason for one that is not ready.
+            reason: self.absence(entry).or_else(|| claim.reason.clone().filter(|reason| !is_warning(reason))),
             oom_killed: claim.oom_killed,
             health: claim.health.word().filter(|_| claim.state == ClaimState::Running).map(Into::into),
             lost: task.app.is_framework() && self.is_reported_lost(entry),

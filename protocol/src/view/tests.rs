@@ -89,6 +89,15 @@ fn explained(brain: &Brain) -> ServiceExplained {
 }
 
 #[test]
+fn a_closed_port_of_a_ready_task_is_a_warning() {
+    let service = work(1);
+    let reason = crate::model::closed_ports::describe(&[80], &[]);
+    let brain = peer(&service, None, vec![(ME, Claim { reason, ..claim(&service, 1, ClaimState::Running) })]);
+    let warnings = brain.view(brain.now()).port_warnings(&app(), "work");
+    assert_eq!(warnings, ["job.work.1 is unreachable: nothing listens at port 80"]);
+}
+
+#[test]
 fn a_task_has_its_names_while_it_starts_next_to_a_healthy_one() {
     let service = work(2);
     let task = |slot: u8, health| {

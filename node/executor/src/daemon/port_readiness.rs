@@ -1,108 +1,256 @@
-//! Readiness of tasks that have no health check.
+//! Adds the state of a task's ports to its health.
 //!
-//! Such a task receives traffic only once it listens on its ports; earlier connections would be refused. The check
-//! reads the kernel's socket tables and never connects to the task.
+//! A task is not ready until others can reach its [required ports](rialto_data::model::TaskOptions::required_ports). A
+//! task without a health check also gets some time to open its other ports, because earlier connections would be refused.
+//! Those that stay closed are reported. The check reads the kernel's socket tables and never connects to the task.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_data::base::ids::ClaimId;
-use rialto_data::model::Health;
+use rialto_data::model::health::HealthTest;
+use rialto_data::model::{Health, closed_ports};
 use rialto_node_base::sys::process::{Process, wall_ms};
 use rialto_node_task::dir::{Image, Plan};
 use rialto_primitives::Backoff;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::health::HealthStatus;
-use super::socket_table::{self, LISTEN};
+use super::socket_table::{self, LISTEN, Socket};
 use crate::daemon::supervisor::Supervisor;
 
-/// After this time a task counts as ready anyway: the app file may name a port that the task never opens.
+/// After this time only required ports hold a task back: the app file may name a port that the task never opens.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// After this time and the start period, a closed required port makes a task unhealthy. It ends shortly before a
+/// replacement's deadline, so that the failure has a cause.
+const REQUIRED_TIMEOUT: Duration = Duration::from_secs(110);
+/// How long a required port may be open only on loopback. Some databases do that while they initialize.
+const LOOPBACK_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest polling intervals while a task is starting, and afterwards.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
+const LATE_POLL_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The least polling interval. It grows with each reading of the socket tables.
 const POLLS: Backoff = Backoff::new(Duration::from_millis(2), POLL_INTERVAL_MAX);
-/// While a task has no TCP socket, the interval is its age divided by this number. Such polls are cheap.
+/// Within those limits, the interval is the task's age divided by this number.
 const POLLS_PER_AGE: u32 = 16;
 
-/// Returns the ports to wait for. There are none if the service or its image defines or disables a health check.
-pub fn ports(plan: &Plan) -> &[u16] {
-    let image = match &plan.image {
-        Image::Host => None,
-        Image::Layers(layers) => layers.health.as_ref(),
-    };
-    let mut tests = plan.container.health.iter().chain(image).filter_map(|health| health.test.as_ref());
-    if tests.next().is_some() { &[] } else { &plan.listens }
+/// A port at which others have not been able to reach the task yet.
+#[derive(Debug)]
+struct ClosedPort {
+    number: u16,
+    is_required: bool,
+    /// Whether the app file names it. A task on the host network also gets a port that it has not asked for.
+    is_declared: bool,
+    /// The task's age since which it listens only on loopback.
+    loopback_since: Option<Duration>,
 }
 
-/// Returns the health to report before the first poll.
-pub fn first(plan: &Plan, started_at: u64) -> Health {
-    match ports(plan) {
-        [] => Health::None,
-        _ if left(started_at).is_zero() => Health::None,
-        _ => Health::Starting,
+/// The state of a task's ports.
+#[derive(Debug, Default)]
+struct Ports {
+    closed: Vec<ClosedPort>,
+    /// On the host network, the machine's own programs reach a listener on loopback.
+    accepts_loopback: bool,
+    start_period: Duration,
+    /// How often the socket tables have been read.
+    readings: u32,
+}
+
+impl Ports {
+    /// No port is watched if the service or its image disables the health check.
+    fn of(plan: &Plan) -> Self {
+        let image = match &plan.image {
+            Image::Host => None,
+            Image::Layers(layers) => layers.health.as_ref(),
+        };
+        let checks = || plan.container.health.iter().chain(image);
+        if checks().find_map(|check| check.test.as_ref()) == Some(&HealthTest::Nothing) {
+            return Self::default();
+        }
+
+        let is_declared = |number: u16| {
+            let text = number.to_string();
+            plan.environment.iter().any(|(name, value)| name.starts_with("RIALTO_PORT_") && *value == text)
+        };
+        let port = |number: u16| {
+            let is_required = plan.container.options().required_ports.contains(&number);
+            ClosedPort { number, is_required, is_declared: is_required || is_declared(number), loopback_since: None }
+        };
+        let mut numbers = plan.listens.clone();
+        numbers.sort_unstable();
+        numbers.dedup();
+        Self {
+            closed: numbers.into_iter().map(port).collect(),
+            accepts_loopback: plan.uses_host_network(),
+            start_period: Duration::from_millis(checks().find_map(|check| check.start_period_ms).unwrap_or(0)),
+            readings: 0,
+        }
+    }
+
+    /// Looks at the task's sockets, if they matter, and returns its health. `checked` is the result of its health check.
+    fn look(&mut self, init: Option<Process>, checked: &HealthStatus, age: Duration) -> HealthStatus {
+        if checked.health.serves() && !self.closed.is_empty() {
+            let init = init.filter(|init| socket_table::is_used(*init));
+            self.readings = self.readings.saturating_add(u32::from(init.is_some()));
+            self.take_in(&init.map(socket_table::of).unwrap_or_default(), age);
+        }
+        self.judge(checked, age)
+    }
+
+    fn take_in(&mut self, sockets: &[Socket], age: Duration) {
+        let accepts_loopback = self.accepts_loopback;
+        self.closed.retain_mut(|port| {
+            let number = port.number;
+            let listeners = || sockets.iter().filter(move |socket| socket.state == LISTEN && socket.port == number);
+            let is_open = listeners().any(|socket| accepts_loopback || !socket.local.is_loopback());
+            port.loopback_since = listeners().next().map(|_| port.loopback_since.unwrap_or(age));
+            !is_open && (port.is_declared || age < LISTEN_TIMEOUT)
+        });
+    }
+
+    fn judge(&self, checked: &HealthStatus, age: Duration) -> HealthStatus {
+        if !checked.health.serves() || self.closed.is_empty() {
+            return checked.clone();
+        }
+        if checked.health == Health::None && age < LISTEN_TIMEOUT {
+            return Health::Starting.into();
+        }
+
+        let required = || self.closed.iter().filter(|port| port.is_required);
+        let is_overdue = |port: &ClosedPort| {
+            age >= REQUIRED_TIMEOUT.saturating_add(self.start_period)
+                || port.loopback_since.is_some_and(|since| age.saturating_sub(since) >= LOOPBACK_TIMEOUT)
+        };
+        let health = match required().next() {
+            None => checked.health,
+            Some(_) if required().any(is_overdue) => Health::Unhealthy,
+            Some(_) => Health::Starting,
+        };
+
+        let numbers = |on_loopback: bool| -> Vec<u16> {
+            let ports = self.closed.iter().filter(|port| port.is_declared);
+            ports.filter(|port| port.loopback_since.is_some() == on_loopback).map(|port| port.number).collect()
+        };
+        HealthStatus { health, ailment: closed_ports::describe(&numbers(false), &numbers(true)) }
+    }
+
+    /// The time until the next look.
+    fn pause(&self, health: Health, age: Duration) -> Duration {
+        let longest = if health == Health::Starting { POLL_INTERVAL_MAX } else { LATE_POLL_INTERVAL_MAX };
+        (age / POLLS_PER_AGE).max(POLLS.delay(self.readings)).min(longest)
     }
 }
 
-/// Polls until the task listens, the timeout expires or the receiver is dropped.
+/// Returns the health of a task that an earlier daemon has started. `checked` is the last result of its health check.
+pub fn first(plan: &Plan, init: Option<Process>, started_at: u64, checked: Health) -> HealthStatus {
+    Ports::of(plan).look(init, &checked.into(), age_of(started_at))
+}
+
+/// Follows a task's ports until all are open, and its health check if it has one. Dropping the receiver ends both.
 pub fn watch(
     supervisor: &Arc<Supervisor>,
     claim: ClaimId,
     plan: &Plan,
     started_at: u64,
+    mut checks: Option<watch::Receiver<HealthStatus>>,
 ) -> Option<watch::Receiver<HealthStatus>> {
-    let ports = ports(plan).to_vec();
-    if first(plan, started_at) == Health::None {
-        return None;
+    let mut ports = Ports::of(plan);
+    if ports.closed.is_empty() {
+        return checks;
     }
+
     let dir = supervisor.dir(claim);
-    let (sender, receiver) = watch::channel(HealthStatus::from(Health::Starting));
+    let mut init = dir.read_shim_info().ok().and_then(|info| info.init);
+    let mut checked = checks.as_mut().map(|checks| checks.borrow_and_update().clone()).unwrap_or_default();
+    // The wall clock may jump later.
+    let (ran, began) = (age_of(started_at), std::time::Instant::now());
+    let (sender, receiver) = watch::channel(ports.look(init, &checked, ran));
+
     supervisor.job(async move {
-        let began = Instant::now();
-        let end = began + left(started_at);
-        let mut readings = 0;
-        let mut init = None;
-        while Instant::now() < end && !sender.is_closed() {
-            init = init.or_else(|| dir.read_shim_info().ok()?.init);
-            if let Some(init) = init.filter(|init| socket_table::is_used(*init)) {
-                if listens(init, &ports) {
-                    break;
-                }
-                readings += 1;
+        while checks.is_some() || !ports.closed.is_empty() {
+            let health = sender.borrow().health;
+            let is_polling = checked.health.serves() && !ports.closed.is_empty();
+            let pause = ports.pause(health, ran + began.elapsed());
+            tokio::select! {
+                () = sleep(pause), if is_polling => {}
+                result = next_check(&mut checks) => match result {
+                    Some(result) => checked = result,
+                    None => return,
+                },
+                () = sender.closed() => return,
             }
-            sleep((began.elapsed() / POLLS_PER_AGE).clamp(POLLS.delay(readings), POLL_INTERVAL_MAX)).await;
+
+            init = init.or_else(|| dir.read_shim_info().ok()?.init);
+            let now = ports.look(init, &checked, ran + began.elapsed());
+            sender.send_if_modified(|known| std::mem::replace(known, now.clone()) != now);
         }
-        let _ = sender.send(Health::None.into());
     });
     Some(receiver)
 }
 
-fn left(started_at: u64) -> Duration {
-    LISTEN_TIMEOUT.saturating_sub(Duration::from_millis(wall_ms().saturating_sub(started_at)))
+/// Waits for the next result of a health check. Returns `None` if the check has ended.
+async fn next_check(checks: &mut Option<watch::Receiver<HealthStatus>>) -> Option<HealthStatus> {
+    let Some(checks) = checks else { return std::future::pending().await };
+    checks.changed().await.ok()?;
+    Some(checks.borrow_and_update().clone())
 }
 
-/// Returns whether every port in `ports` has a listener in the network namespace of `init`.
-fn listens(init: Process, ports: &[u16]) -> bool {
-    let sockets = socket_table::of(init);
-    ports.iter().all(|port| sockets.iter().any(|socket| socket.state == LISTEN && socket.port == *port))
+fn age_of(started_at: u64) -> Duration {
+    Duration::from_millis(wall_ms().saturating_sub(started_at))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn ports(number: u16, is_required: bool) -> Ports {
+        let closed = vec![ClosedPort { number, is_required, is_declared: true, loopback_since: None }];
+        Ports { closed, ..Ports::default() }
+    }
+
+    fn listener(local: &str) -> [Socket; 1] {
+        [Socket { local: local.parse().unwrap(), port: 80, remote: "0.0.0.0".parse().unwrap(), state: LISTEN }]
+    }
+
+    fn after(ports: &mut Ports, sockets: &[Socket], checked: Health, seconds: u64) -> (Health, Option<String>) {
+        ports.take_in(sockets, Duration::from_secs(seconds));
+        let status = ports.judge(&checked.into(), Duration::from_secs(seconds));
+        (status.health, status.ailment)
+    }
+
     #[test]
-    fn a_port_is_ready_while_it_has_a_listener() {
+    fn a_port_is_ready_once_it_has_a_listener() {
         let me = Process::of(std::process::id() as i32).unwrap();
         let held = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = held.local_addr().unwrap().port();
-        assert!(listens(me, &[port]));
-        assert!(
-            !listens(Process { start_time: me.start_time + 1, ..me }, &[port]),
-            "another process with the same PID"
-        );
+        let is_ready = |init| {
+            let mut ports = Ports { accepts_loopback: true, ..ports(port, false) };
+            ports.look(Some(init), &HealthStatus::default(), Duration::ZERO).health.serves()
+        };
+        assert!(is_ready(me));
+        assert!(!is_ready(Process { start_time: me.start_time + 1, ..me }), "another process with the same PID");
         drop(held);
-        assert!(!listens(me, &[port]));
+        assert!(!is_ready(me));
+    }
+
+    #[test]
+    fn a_closed_port_that_nobody_requires_is_only_reported() {
+        let (mut ports, closed) = (ports(80, false), closed_ports::describe(&[80], &[]));
+        assert_eq!(after(&mut ports, &[], Health::None, 9), (Health::Starting, None));
+        assert_eq!(after(&mut ports, &[], Health::None, 10), (Health::None, closed));
+        assert_eq!(after(&mut ports, &listener("0.0.0.0"), Health::None, 500), (Health::None, None));
+    }
+
+    #[test]
+    fn a_required_port_holds_a_task_back_and_then_fails_it() {
+        let (mut slow, closed) = (ports(80, true), closed_ports::describe(&[80], &[]));
+        assert_eq!(after(&mut slow, &[], Health::None, 100), (Health::Starting, closed.clone()));
+        assert_eq!(after(&mut slow, &[], Health::None, 110), (Health::Unhealthy, closed));
+        assert_eq!(after(&mut slow, &listener("::"), Health::None, 120), (Health::None, None));
+
+        let (mut local, closed) = (ports(80, true), closed_ports::describe(&[], &[80]));
+        assert_eq!(after(&mut local, &listener("127.0.0.1"), Health::Healthy, 1), (Health::Starting, closed.clone()));
+        assert_eq!(after(&mut local, &listener("127.0.0.1"), Health::Healthy, 31), (Health::Unhealthy, closed));
     }
 }

@@ -9,6 +9,7 @@ pub const LISTEN: u8 = 10;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Socket {
+    pub local: IpAddr,
     /// The local port.
     pub port: u16,
     pub remote: IpAddr,
@@ -46,6 +47,7 @@ fn parse(table: &str) -> Vec<Socket> {
         let mut fields = line.split_ascii_whitespace().skip(1);
         let (local, remote, state) = (fields.next()?, fields.next()?, fields.next()?);
         Some(Socket {
+            local: address(local.split_once(':')?.0)?,
             port: u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok()?,
             remote: address(remote.split_once(':')?.0)?,
             state: u8::from_str_radix(state, 16).ok()?,
@@ -75,8 +77,17 @@ mod tests {
             1: 0100007F:1F91 070200C0:1F90 01 00000000:00000000 00:00000000 00000000     0\n   \
             2: 00000000000000000000000000000000:0050 0000000000000000FFFF0000080200C0:0009 01 0:0 0:0 0\n   \
             3: nonsense\n";
-        let socket = |port, remote: &str, state| Socket { port, remote: remote.parse().unwrap(), state };
-        let expected = [(8080, "0.0.0.0", LISTEN), (8081, "192.0.2.7", ESTABLISHED), (80, "192.0.2.8", ESTABLISHED)];
-        assert_eq!(parse(table), expected.map(|(port, remote, state)| socket(port, remote, state)));
+        let socket = |local: &str, port, remote: &str, state| Socket {
+            local: local.parse().unwrap(),
+            port,
+            remote: remote.parse().unwrap(),
+            state,
+        };
+        let expected = [
+            socket("127.0.0.1", 8080, "0.0.0.0", LISTEN),
+            socket("127.0.0.1", 8081, "192.0.2.7", ESTABLISHED),
+            socket("::", 80, "192.0.2.8", ESTABLISHED),
+        ];
+        assert_eq!(parse(table), expected);
     }
 }

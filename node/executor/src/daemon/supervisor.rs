@@ -382,12 +382,12 @@ impl Supervisor {
                     Ok(Some(Response::State { state: State::Running { started_at, digest } })) => {
                         // Only a task that this daemon has started holds a permit.
                         let is_new = permit.take().is_some();
-                        health = match (health, &plan, &check) {
-                            (None, Some(plan), Some(check)) => {
-                                Some(health::watch(self, claim, plan.clone(), check.clone(), started_at))
+                        health = match (health, &plan) {
+                            (None, Some(plan)) => {
+                                let start = |check: Check| health::watch(self, claim, plan.clone(), check, started_at);
+                                port_readiness::watch(self, claim, plan, started_at, check.clone().map(start))
                             }
-                            (None, Some(plan), None) => port_readiness::watch(self, claim, plan, started_at),
-                            (known, ..) => known,
+                            (known, _) => known,
                         };
 
                         let now = health.as_ref().map(|health| health.borrow().clone()).unwrap_or_default();

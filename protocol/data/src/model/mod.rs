@@ -42,6 +42,8 @@ pub mod backup_task;
 pub mod build_task;
 pub mod certificate;
 pub mod change;
+#[doc(hidden)]
+pub mod closed_ports;
 pub mod cluster_backup;
 pub mod constraint;
 pub mod container;

@@ -188,6 +188,10 @@ pub struct TaskOptions {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(skip)]
     pub eager_checks: bool,
+    /// The TCP ports at which others must be able to reach the task before it is ready. Its machine sets them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(skip)]
+    pub required_ports: Vec<u16>,
     /// The service's [`Logging::bytes_max`]. An award sets it, so it is not part of a revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]

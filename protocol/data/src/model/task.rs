@@ -235,7 +235,7 @@ pub enum TaskReport {
     /// The image is being pulled, or the container created.
     Starting,
     /// The container is running the image `image_digest`. This is reported again whenever its health changes. For an
-    /// unhealthy task, `ailment` is the result of the last check, if known.
+    /// unhealthy task, `ailment` is the result of the last check, if known. It may also describe closed ports, at any health.
     Running { image_digest: Option<String>, started_at: u64, health: Health, ailment: Option<String> },
     /// The container has exited. `exit_code` is 128 + n if signal n ended it.
     Exited { exit_code: i32, oom_killed: bool, ended_at: u64 },

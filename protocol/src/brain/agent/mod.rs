@@ -2,6 +2,7 @@
 //!
 //! - `claims`: bids, and turns awards into durable claims.
 //! - `task_spec`: builds the spec and the environment of a claim's task.
+//! - `required_ports`: decides at which ports a task must be reachable before it is ready.
 //! - `live_changes`: applies the changes to a service that need no restart.
 //! - `resize`: changes the size of running tasks in place.
 //! - `replicas`: gives each task its own volumes, variables and names, and each volume one writer per slot.
@@ -71,6 +72,7 @@ mod prepare;
 mod quota;
 mod repair;
 mod replicas;
+mod required_ports;
 mod resize;
 mod rights;
 mod samples;
@@ -129,6 +131,8 @@ pub(crate) struct Agent {
     peaks: peaks::Peaks,
     oom_kills: oom_kills::OomKills,
     resizes: resize::Resizes,
+    outgoing: required_ports::Outgoing,
+    withheld_ports: required_ports::WithheldPorts,
     /// Images that are present on this machine.
     images: BTreeSet<String>,
     /// The volumes that users have created or restored since this peer started, and that no task has used.
@@ -258,6 +262,7 @@ impl Agent {
         }
         self.expire_preparations(env);
         self.follow_apps(env);
+        self.publish_withheld_ports(env);
         self.resize_tick(env);
         self.quota_tick(env);
         self.spare_tick(env);

@@ -77,6 +77,7 @@ impl Agent {
             // The request was overtaken by the award.
             return;
         }
+        self.outgoing.remember(env, &task);
         let request = solicit.auction;
         self.withhold_from_replacement(env, &task, prepare);
         let earmarked = self.bidder.bind_selected_gpus(solicit).and_then(|bound| match bound {

@@ -43,6 +43,9 @@ impl Agent {
             || env.cx.has(InjectedBug::AnyoneStops)
             || app.is_none_or(|app| env.is_plausible_steward(&app, &by))
         {
+            if let Some(mine) = self.bidder.claims.get(&id).filter(|_| why == StopReason::Outdated) {
+                self.outgoing.remember(env, &mine.claim.task);
+            }
             match why {
                 StopReason::Draining if self.is_sidecar(&id) || self.ask_for_switch(&id) => {}
                 StopReason::Outdated | StopReason::Draining | StopReason::Duplicate => {

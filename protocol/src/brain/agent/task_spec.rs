@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Agent;
 use super::replicas::for_replica;
+use super::required_ports::required_ports;
 use crate::base::time::rfc3339;
 use crate::brain::env::Env;
 use crate::brain::rules::file_servers;
@@ -84,6 +85,13 @@ impl Agent {
         }
         if let Some(first) = claim.ports.first() {
             port_variable::assign(&mut spec, award.network_mode, &award.ports, listening_port(claim, first));
+        }
+
+        let required_ports = required_ports(env, &self.outgoing, claim, &spec);
+        if required_ports != spec.container.options().required_ports {
+            let mut options = spec.container.options().clone();
+            options.required_ports = required_ports;
+            spec.container.set_options(options);
         }
 
         let mut spec = for_replica(env, award, spec);

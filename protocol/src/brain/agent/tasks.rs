@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::finished::CLEANUP_MS;
 use super::machine::drains;
+use super::required_ports::are_closed_ports_reported;
 use super::{Agent, GANG_HOLD_MS};
 use crate::action::Action;
 use crate::base::codec::decode;
@@ -21,7 +22,7 @@ use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::LocalClaim;
 use crate::model::filesystem::HANGS;
-use crate::model::{Claim, ClaimState, Health, TaskSpec};
+use crate::model::{Claim, ClaimState, Health, TaskSpec, closed_ports};
 use crate::wire::{OVER_DISK_LIMIT, StopReason};
 
 /// The exit code of a task that ran past its deadline, as in timeout(1).
@@ -93,6 +94,7 @@ impl Agent {
         let ended = report.is_end();
         self.rebuild_spec(env, &id);
         self.attribute_kill(env, id, &mut report);
+        self.withhold_ports(env, id, &report);
 
         // A claim that has ended stays ended, so its container must not run.
         if self.claim(&id).is_some_and(|claim| claim.state.has_ended()) {
@@ -119,6 +121,7 @@ impl Agent {
                 // The exit status is more informative than the last health check.
                 claim.reason = None;
             }
+            claim.reason.take_if(|reason| closed_ports::is_description(reason));
             claim.health = Health::None;
         }
         let claim = claim.clone();
@@ -336,7 +339,11 @@ fn apply_report(env: &mut Env, local: &mut LocalClaim, report: TaskReport) -> Ur
             } else if health == Health::Unhealthy {
                 // A daemon that has just started has no check output yet, so keep the earlier reason.
                 claim.reason = ailment.map(unhealthy_reason).or(claim.reason.take());
-            } else if claim.health == Health::Unhealthy {
+            } else if let Some(ports) = ailment.filter(|text| closed_ports::is_description(text)) {
+                claim.reason = (!health.serves() || are_closed_ports_reported(env)).then_some(ports);
+            } else if claim.health == Health::Unhealthy
+                || claim.reason.as_deref().is_some_and(closed_ports::is_description)
+            {
                 claim.reason = None;
             }
 
@@ -424,5 +431,8 @@ pub(super) fn spec_key(claim: &ClaimId) -> String {
 
 /// Formats the reason for an unhealthy task from the check's output.
 fn unhealthy_reason(ailment: String) -> String {
+    if closed_ports::is_description(&ailment) {
+        return ailment;
+    }
     format!("{CHECK_FAILS}: {}", ailment.chars().take(CHECK_OUTPUT_MAX).collect::<String>())
 }

@@ -101,13 +101,15 @@ fn inspect(supervisor: &Arc<Supervisor>, claim: ClaimId) -> Option<Adopted> {
         (_, Some(_), Some(shim_info)) if shim_info.started_at.is_some() => {
             let plan = dir.read_plan().ok();
             let started_at = shim_info.started_at.unwrap_or_default();
-            let health = match plan.as_ref().map(|plan| (plan, Check::of(plan))) {
-                Some((_, Some(_))) => dir.read_health().unwrap_or(Health::Starting),
-                Some((plan, None)) => port_readiness::first(plan, started_at),
+            let checked = match plan.as_ref().and_then(Check::of) {
+                Some(_) => dir.read_health().unwrap_or(Health::Starting),
                 None => Health::None,
             };
+            let status = plan.as_ref().map(|plan| port_readiness::first(plan, shim_info.init, started_at, checked));
+            let status = status.unwrap_or_default();
+            let (health, ailment) = (status.health, status.ailment);
             let image_digest = plan.and_then(|plan| plan.digest());
-            (Phase::Live, TaskReport::Running { image_digest, started_at, health, ailment: None })
+            (Phase::Live, TaskReport::Running { image_digest, started_at, health, ailment })
         }
         (_, Some(_), _) => (Phase::Starting, TaskReport::Starting),
         (None, None, Some(_)) => (Phase::Live, TaskReport::Starting),
