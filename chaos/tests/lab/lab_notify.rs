@@ -160,7 +160,9 @@ fn a_site_that_answers_only_errors_is_a_finding_while_the_heartbeat_goes_on() {
     let first = lab.machine(0);
     let url = format!("{}/hidden-key", receiver.url(lab.machine(1)));
     first.done(&["notify", "add", "pulse", "--cluster", "--heartbeat", &url, "--interval", "5s"]).unwrap();
-    let web = "image: host, command: sleep 999, stop_grace_period: 0s, x-rialto: {routes: [{host: a.test, port: 81}]}";
+    // The server answers every request with the status 501.
+    let web = "image: host, stop_grace_period: 0s, x-rialto: {routes: [{host: a.test, port: 8000}]}, command: [python3, -c, \
+               \"import http.server as h; h.HTTPServer(('', 8000), h.BaseHTTPRequestHandler).serve_forever()\"]";
     let file = app_file(&lab, "shop", &format!("services: {{web: {{{web}}}}}"));
     first.done(&["deploy", "--app", "shop", "-f", &file.to_string_lossy()]).unwrap();
 
