@@ -185,6 +185,8 @@ pub enum ClientRequest {
     },
     /// Changes a setting, or a report of this machine. The reply is [`crate::effect::Reply::Done`].
     Setting(crate::model::setting::SettingChange),
+    /// Starts a drain of this machine, or records its end. The reply is [`crate::effect::Reply::Done`].
+    Drain(crate::steward::drain::DrainChange),
     /// Starts a scrub of all copies of a block volume. This machine must have one. The reply is
     /// [`crate::effect::Reply::Done`].
     ScrubVolume {

@@ -86,6 +86,8 @@ Examples:
 The command warns of each task that stops without a replacement. Without `--move-volumes`, a task
 that has a volume stops and waits for its machine.
 
+A task that works keeps running while its replacement fails, unless you give `--force`.
+
 With `--wait`, the exit code is 1 if the drain cannot end, and 6 on timeout. The machine keeps
 draining in both cases.")]
     Drain {
@@ -94,6 +96,9 @@ draining in both cases.")]
         /// First move the machine's volumes and their tasks to other machines, and wait for that.
         #[arg(long)]
         move_volumes: bool,
+        /// Stop working tasks even if their replacements fail.
+        #[arg(short, long)]
+        force: bool,
         /// Wait until the machine has no tasks, and those that move are ready elsewhere.
         #[arg(long)]
         wait: bool,

@@ -64,8 +64,8 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
             let labels = client.label_machine(&machine, &changes).await?.data.labels;
             out.data(&labels, || pairs(&labels).join("\n"))
         }
-        Machine::Drain { machine, move_volumes, wait, timeout } => {
-            drain::drain(client, out, &machine, move_volumes, wait.then_some(timeout)).await
+        Machine::Drain { machine, move_volumes, force, wait, timeout } => {
+            drain::drain(client, out, &machine, move_volumes, force, wait.then_some(timeout)).await
         }
         Machine::Rm { machine, force, last, yes } => {
             let removal = Removal { force: force || last.is_some(), ..Removal::of(ObjectKind::Machine, &machine) };

@@ -86,6 +86,15 @@ impl Client {
         Ok(())
     }
 
+    /// Drains a machine, and returns the ID of the drain (`POST /v1/machines/{machine}/drain`). A machine of protocol 5
+    /// gives none. With `force`, working tasks stop even if their replacements fail.
+    pub async fn start_drain(&self, machine: &str, force: bool) -> Result<Option<String>, Error> {
+        let mut query = Query::new(format!("/v1/machines/{}/drain", escaped(machine)));
+        query.add("force", force.then_some("true"));
+        let response: serde_json::Value = self.call_json(Call::bare(Method::POST, query.0)).await?;
+        Ok(response["change"].as_str().map(String::from))
+    }
+
     /// Describes a machine's drain, or predicts it (`GET /v1/machines/{machine}/drain`).
     pub async fn drain_report(&self, machine: &str) -> Result<Envelope<DrainReport>, Error> {
         self.call_json(Call::get(format!("/v1/machines/{}/drain", escaped(machine)))).await

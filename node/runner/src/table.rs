@@ -79,6 +79,7 @@ workers! {
     // Unattended operation, in `node/workers`.
     Notifications "notifications" "sends notifications",
     Upgrade "upgrade" "takes this machine through an upgrade",
+    Drains "drains" "records the result of this machine's drain",
     Forecast "forecast" "keeps the standing forecast current",
     AuditSettings "audit-settings" "follows the machines, the namespaces and the retention for the audit log",
     AuditWriter "audit-writer" "writes the audit log to the disk",

@@ -10,6 +10,7 @@
 //! | `context`, `ports` | What workers get from the peer and from the API |
 //! | `audit` | The entries of the audit log, their writer and their copies |
 //! | `upgrade` | This machine's part in an upgrade |
+//! | `drains` | The result of this machine's drain |
 //! | `forecast` | The standing forecast |
 //! | `forwarding` | This machine's log forwarder |
 //! | `usage`, `traffic` | Samples of resource use, and of the proxy's requests |
@@ -30,6 +31,7 @@ pub mod audit;
 pub mod builds;
 pub mod cluster;
 mod context;
+mod drains;
 pub mod drills;
 mod followed_images;
 pub mod forecast;
@@ -70,6 +72,7 @@ pub struct Enabled {
 pub fn start(context: &Arc<Context>, enabled: Enabled) {
     usage::start(context);
     traffic::start(context);
+    drains::start(context);
     if enabled.operations {
         notify::start(context);
         audit::start(context);

@@ -4,6 +4,7 @@
 //!
 //! - [`reconcile`]: plans one service. `slot` evaluates each of its slots, and `surplus` the other claims.
 //! - [`rollout`]: rolling updates and drains. `readiness` tells which replacements can start.
+//! - [`drain`]: the record of a machine's drains.
 //! - `failures` and `unhealthy`: tasks that keep failing or are unhealthy.
 //! - `autoscale`: the size of a service, from its CPU use. `resize`: the size of its tasks.
 //! - [`cron`] and [`mod@array`]: schedules and job arrays. `overlap`: requested runs of a schedule.
@@ -24,6 +25,7 @@ pub(crate) mod backups;
 pub(crate) mod certificates;
 pub(crate) mod cluster_backup;
 pub mod cron;
+pub mod drain;
 pub(crate) mod failures;
 pub mod floating;
 mod gang;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::slot::Outdated;
 use crate::base::ids::ClaimId;
+use crate::ledger::index::ClaimEntry;
 
 /// The reason why no machine has prepared a replacement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +37,10 @@ pub(crate) struct Readiness {
     pub errors: Option<String>,
     /// The reasons from the auctions, once the shortage has lasted long enough to give up start-first.
     pub shortage: Option<String>,
+    /// Since when each serving task has been ready, in monotonic ms. A task that needs no monitoring is absent.
+    pub ready_since: BTreeMap<ClaimId, u64>,
+    /// An injected bug: scaling down ignores which tasks work.
+    pub scales_down_by_slot: bool,
 }
 
 impl Readiness {
@@ -52,6 +57,11 @@ impl Readiness {
     /// Whether the replacement of a task can start, but only after the task has ended.
     pub fn needs_place_of(&self, task: &Outdated) -> bool {
         self.ready.get(&task.claim) == Some(&true)
+    }
+
+    /// When a serving task will have been ready for `period_ms`, in monotonic ms.
+    pub fn stable_ms(&self, entry: &ClaimEntry, period_ms: u64) -> u64 {
+        self.ready_since.get(&entry.claim.id).map_or(0, |since_ms| since_ms.saturating_add(period_ms))
     }
 
     /// The number of slots whose preparation has failed.

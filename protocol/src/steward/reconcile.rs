@@ -2,11 +2,13 @@
 //! the ledger.
 //!
 //! A pass evaluates the service's own slots, then those of its runs, and stops the claims that belong to neither.
-//! `revision` then decides which outdated tasks to replace. In debug builds, `invariants` checks the finished plan.
+//! `revision` then decides which outdated tasks to replace. `working` keeps the tasks that work until others do.
+//! In debug builds, `invariants` checks the finished plan.
 
 #[cfg(debug_assertions)]
 mod invariants;
 mod revision;
+mod working;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,6 +52,10 @@ pub trait ClusterState {
     }
     /// Whether the drain of a machine lets a service's tasks run to their end.
     fn lets_finish(&self, _machine: &PeerId, _spec: &ServiceSpec) -> bool {
+        false
+    }
+    /// Whether the drain of a machine keeps a working task until its successor is stable, however long that takes.
+    fn holds_drain(&self, _machine: &PeerId) -> bool {
         false
     }
     /// Whether a machine is draining.
@@ -161,6 +167,8 @@ pub(crate) fn reconcile_with(
     if work.watch.is_followed() {
         work.watch.leave(now, count_leaving(claims, cluster));
     }
+    let is_held_up = working::is_drain_held_up(now, &work, claims, cluster, readiness);
+    work.watch.hold_up(is_held_up);
     let spec = work.spec;
     let pass = Pass { now, work: &work, claims, cluster, readiness };
 
@@ -192,12 +200,16 @@ pub(crate) fn reconcile_with(
     let wanted: BTreeSet<&str> = own.iter().chain(&run_slots).map(String::as_str).collect();
     let displaced = stop_surplus(&work, &wanted, claims, cluster, readiness, &mut plan);
     let keeps_displaced = !displaced.is_empty();
+    let has_stand_ins = pass.keep_stand_ins(&own, &mut plan);
 
     // Displaced tasks have no slot to update, but a rollout reports why they are not replaced.
     if outdated.is_empty() && !readiness.obstacles.is_empty() {
         outdated = displaced;
     }
     pass.roll_out(&own, own_count, outdated, &mut plan);
+    if has_stand_ins {
+        pass.restore_broken_slots(&own, &mut plan);
+    }
 
     if gang_waits && work.gate.is_none() {
         plan.missing.clear();
@@ -277,7 +289,7 @@ impl<C: ClusterState> Pass<'_, C> {
         count: &mut Count,
         plan: &mut Plan,
     ) -> Option<Outdated> {
-        let Pass { now, work, cluster, .. } = *self;
+        let Pass { now, work, cluster, readiness, .. } = *self;
         let Work { spec, revision, .. } = *work;
         let any_revision = run_size != NO_RUN;
         let entries = self.entries(name);
@@ -309,7 +321,18 @@ impl<C: ClusterState> Pass<'_, C> {
 
         let floor = last_round.unwrap_or(outcome.map_or(0, |outcome| outcome.attempt));
         let overdue = work.watch.overdue_ms(spec).is_some_and(|due_ms| due_ms <= now.ms);
-        let context = SlotContext { now, spec, revision, any_revision, floor, of: run_size, machine, overdue, cluster };
+        let context = SlotContext {
+            now,
+            spec,
+            revision,
+            any_revision,
+            floor,
+            of: run_size,
+            machine,
+            overdue,
+            cluster,
+            readiness,
+        };
 
         match context.evaluate(name, entries, plan) {
             SlotStatus::Runs { serves, outdated } => {

@@ -20,11 +20,11 @@ use crate::wire::StopReason;
 use crate::wire::market::Slot;
 
 use super::readiness::{Obstacle, Readiness};
-use super::slot::Outdated;
+use super::slot::{FORCE_POLL_MS, Outdated};
 
 pub use self::failure::any_failed;
 
-/// The longest that a task on a draining machine waits for its replacement or for the service's other tasks, in ms.
+/// The longest that a task on a draining machine waits for room for its replacement or for the service's other tasks, in ms.
 pub(crate) const LEAVE_MS: u64 = 30_000;
 
 /// The timers of a service's rollout, which only the current steward has. Times are in monotonic ms.
@@ -48,6 +48,22 @@ pub struct RolloutTimers {
     follows_since: Option<u64>,
     /// The number of tasks on draining machines.
     leaving: u32,
+    /// Whether the successors of a working task on a draining machine are failing.
+    is_held_up: bool,
+    /// The highest number of stable new tasks so far.
+    stable_mark: u32,
+}
+
+/// The running tasks of the new revision, by whether they have stayed ready for the monitoring period.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Probation {
+    pub stable: u32,
+    /// The tasks that are not ready, or have not been so for long enough.
+    pub unstable: u32,
+    /// When the next task becomes stable, in monotonic ms.
+    pub next_ms: Option<u64>,
+    /// The monitoring period, in ms.
+    pub period_ms: u64,
 }
 
 impl RolloutTimers {
@@ -74,6 +90,11 @@ impl RolloutTimers {
         self.leaving = leaving;
     }
 
+    /// Records whether a drain must keep the service's tasks, because their successors are failing.
+    pub(super) fn hold_up(&mut self, is_held_up: bool) {
+        self.is_held_up = is_held_up;
+    }
+
     /// Resets the timers for a rollout that begins or reopens. The timers of a drain keep running.
     fn reset(&mut self, now: Now, to: u64, updated: u32) {
         self.to = to;
@@ -82,6 +103,7 @@ impl RolloutTimers {
         self.calm_since = None;
         self.whole_since = None;
         self.mark = updated;
+        self.stable_mark = 0;
         self.mark_ms = now.ms;
     }
 
@@ -181,12 +203,21 @@ impl Step {
 /// Computes the next step. It never leaves fewer tasks serving than the desired number minus one batch. The step
 /// assumes that every replacement can start.
 pub fn step(input: RolloutInput<'_>) -> Step {
-    step_with(input, &Readiness::unchecked(), &mut Vec::new())
+    step_with(input, &Readiness::unchecked(), Probation::default(), &mut Vec::new())
 }
 
 /// Like [`step`], but stops a task only if its replacement is ready. Adds the tasks of the batch to `prepare`.
-pub(super) fn step_with(mut input: RolloutInput<'_>, readiness: &Readiness, prepare: &mut Vec<Outdated>) -> Step {
+pub(super) fn step_with(
+    mut input: RolloutInput<'_>,
+    readiness: &Readiness,
+    probation: Probation,
+    prepare: &mut Vec<Outdated>,
+) -> Step {
     let mut step = Step { watch: input.watch, ..Step::default() };
+
+    // Broken tasks go first. The slots keep their order otherwise.
+    let (working, broken): (Vec<Outdated>, Vec<Outdated>) = input.outdated.into_iter().partition(|task| task.serves);
+    input.outdated = broken.into_iter().chain(working).collect();
 
     // Drains proceed regardless of the rollout's phase. Only the remaining tasks are the rollout's to replace.
     let (leaving, staying): (Vec<Outdated>, Vec<Outdated>) =
@@ -203,7 +234,7 @@ pub(super) fn step_with(mut input: RolloutInput<'_>, readiness: &Readiness, prep
         return step;
     }
 
-    let rollout = Rollout::new(&input, readiness);
+    let rollout = Rollout::new(&input, readiness, probation);
     let deadline = rollout.update_timers(&mut step.watch);
     let mut progress = rollout.next_progress();
     rollout.choose_phase(deadline, &mut progress, &mut step);
@@ -215,6 +246,10 @@ pub(super) fn step_with(mut input: RolloutInput<'_>, readiness: &Readiness, prep
         } else {
             step.watch.whole_since = None;
             rollout.replace_tasks(&mut progress, &mut step, prepare);
+        }
+
+        if let Some(stable_ms) = probation.next_ms {
+            step.wake_at(stable_ms);
         }
 
         // No event marks the deadline, so ask to be woken for it.
@@ -236,6 +271,7 @@ pub(super) fn step_with(mut input: RolloutInput<'_>, readiness: &Readiness, prep
 struct Rollout<'a> {
     input: &'a RolloutInput<'a>,
     readiness: &'a Readiness,
+    probation: Probation,
     /// Why some replacement cannot be prepared.
     obstacle: Option<&'a Obstacle>,
     /// What the previous step recorded for this revision. `None` in the first step.
@@ -262,7 +298,7 @@ struct ProgressDeadline {
 }
 
 impl<'a> Rollout<'a> {
-    fn new(input: &'a RolloutInput<'a>, readiness: &'a Readiness) -> Self {
+    fn new(input: &'a RolloutInput<'a>, readiness: &'a Readiness, probation: Probation) -> Self {
         let recorded = input.progress.filter(|progress| progress.to == input.revision);
         let command = input.order.filter(|order| order.revision == input.revision).map(|order| order.word);
         let is_rollback = command == Some(RolloutCommand::Back) || recorded.is_some_and(|recorded| recorded.back);
@@ -278,6 +314,7 @@ impl<'a> Rollout<'a> {
         Rollout {
             input,
             readiness,
+            probation,
             obstacle: readiness.obstacle(),
             recorded,
             command,
@@ -304,6 +341,12 @@ impl<'a> Rollout<'a> {
             timers.mark_ms = now.ms;
         }
 
+        // It also does when more new tasks are stable than ever before.
+        if self.probation.stable > timers.stable_mark {
+            timers.stable_mark = self.probation.stable;
+            timers.mark_ms = now.ms;
+        }
+
         // Time spent waiting for a user does not count against the deadline.
         if self.was_in(Phase::Canary) || self.was_in(Phase::Paused) {
             timers.mark_ms = now.ms;
@@ -319,7 +362,11 @@ impl<'a> Rollout<'a> {
             }
         }
 
-        ProgressDeadline { at_ms: timers.mark_ms.saturating_add(spec.rollout.progress_deadline_ms()), is_suspended }
+        // A ready task gets its whole monitoring period, which may be longer than the deadline.
+        let monitoring_ms = if self.probation.next_ms.is_some() { self.probation.period_ms } else { 0 };
+        let allowed_ms = spec.rollout.progress_deadline_ms().saturating_add(monitoring_ms);
+
+        ProgressDeadline { at_ms: timers.mark_ms.saturating_add(allowed_ms), is_suspended }
     }
 
     /// The progress to record, before this step has chosen its phase.
@@ -400,10 +447,11 @@ impl<'a> Rollout<'a> {
         let is_monitored = (spec.rollout.update.is_some() || self.error_limit().is_some()) && !spec.is_batch();
         if is_monitored && now.ms < until_ms {
             step.wake_at(until_ms);
-            Phase::Going
-        } else {
-            Phase::Done
+            return Phase::Going;
         }
+
+        // A finished rollout makes its revision the one to roll back to, so every task must be stable first.
+        if self.probation.next_ms.is_some() { Phase::Going } else { Phase::Done }
     }
 
     /// Replaces the next tasks, and records what stands in the way.
@@ -514,8 +562,8 @@ fn approval(command: Option<RolloutCommand>, recorded: Option<&Progress>) -> Opt
 
 /// Moves the tasks in `leaving` off their draining machines.
 ///
-/// If two copies may overlap and a machine is found in time, a task stops once its replacement is ready. Otherwise
-/// tasks stop one at a time and then start elsewhere.
+/// If two copies may overlap and a machine is found in time, a task stops once its replacement has taken over, and
+/// replacements that fail are tried again. Otherwise tasks stop one at a time and then start elsewhere.
 fn drain(input: &RolloutInput<'_>, leaving: Vec<Outdated>, step: &mut Step) {
     let RolloutInput { now, spec, moving, .. } = *input;
     let Some(first) = leaving.first() else {
@@ -524,8 +572,9 @@ fn drain(input: &RolloutInput<'_>, leaving: Vec<Outdated>, step: &mut Step) {
     };
 
     let until_ms = step.watch.follows_since(now).saturating_add(LEAVE_MS);
-    if spec.may_overlap() && now.ms < until_ms {
-        step.wake_at(until_ms);
+    if spec.may_overlap() && (now.ms < until_ms || step.watch.is_held_up) {
+        // A drain that is held up can be forced at any time.
+        step.wake_at(if now.ms < until_ms { until_ms } else { now.ms.saturating_add(FORCE_POLL_MS) });
         for task in leaving {
             if task.not_before_ms <= now.ms {
                 step.follow.push(task.slot);

@@ -14,6 +14,7 @@ use crate::wire::StopReason;
 use crate::wire::market::Slot;
 
 use super::array;
+use super::readiness::Readiness;
 use super::reconcile::{ClusterState, Plan, Wait};
 
 /// The back-off after a quick exit.
@@ -22,6 +23,8 @@ const BACKOFF: Backoff = Backoff::from_ms(100, 60_000);
 const REASON_CHARS_MAX: usize = 100;
 /// A task that runs for this long resets the back-off, in ms.
 const RAN_WELL_MS: u64 = 10_000;
+/// The interval at which a handover that is held up checks whether its drain has been forced, in ms.
+pub(super) const FORCE_POLL_MS: u64 = 2_000;
 
 /// A claim that has its slot but must be replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +79,7 @@ pub struct SlotContext<'a, S> {
     /// Whether pending replacements have exceeded their start deadline.
     pub overdue: bool,
     pub cluster: &'a S,
+    pub(super) readiness: &'a Readiness,
 }
 
 /// The claims of a slot that have not ended.
@@ -374,8 +378,10 @@ impl<S: ClusterState> SlotContext<'_, S> {
             let is_dispensable = serves(winner) || !serves(loser);
             let (may_stop, why) = if !hands_over {
                 (is_decided, StopReason::Duplicate)
+            } else if self.is_leaving(loser) && self.cluster.holds_drain(&loser.owner) && !self.spec.is_batch() {
+                (!serves(loser) || self.has_taken_over(winner, plan), StopReason::Draining)
             } else if self.is_leaving(loser) {
-                // A machine drains even if the replacement never becomes ready.
+                // A forced drain goes on even if the replacement never becomes ready.
                 (is_dispensable || self.overdue, StopReason::Draining)
             } else {
                 (is_dispensable, StopReason::Outdated)
@@ -386,6 +392,22 @@ impl<S: ClusterState> SlotContext<'_, S> {
                 plan.stop.push((loser.owner, loser.claim.id, why));
             }
         }
+    }
+
+    /// Whether the successor of a drained task is stable. Merely serving proves little, because a program without a
+    /// health check does so until it crashes.
+    fn has_taken_over(&self, successor: &ClaimEntry, plan: &mut Plan) -> bool {
+        let mut again_ms = self.now.ms.saturating_add(FORCE_POLL_MS);
+        if serves(successor) {
+            let stable_ms = self.readiness.stable_ms(successor, self.spec.stable_after_ms());
+            if stable_ms <= self.now.ms {
+                return true;
+            }
+            again_ms = again_ms.min(stable_ms);
+        }
+
+        plan.look(again_ms);
+        false
     }
 
     /// Why the claim that has the slot must be replaced, if it must.

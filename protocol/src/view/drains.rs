@@ -12,6 +12,7 @@ use crate::market::reasons::FilterReason;
 use crate::model::disruption::PermitWait;
 use crate::model::namespace::unqualify;
 use crate::model::{Claim, ClaimState, Machine, Mode, OnLost, Resources, ServiceSpec};
+use crate::steward::drain::{Blame, Drain};
 use crate::steward::slot::serves;
 use crate::view::{Reach, View, is_apart};
 use crate::wire::StopReason;
@@ -35,8 +36,10 @@ enum Fate {
 
 /// A drain's report while it is built.
 #[derive(Default)]
-struct Survey {
-    report: DrainReport,
+pub(super) struct Survey {
+    pub report: DrainReport,
+    /// The first successor that keeps failing.
+    pub blame: Option<Blame>,
     /// The warnings and the remaining steps that `status` shows, because nothing else there does.
     delays: Vec<String>,
     /// The resources that the moving tasks will take on each machine.
@@ -48,7 +51,10 @@ struct Survey {
 impl View<'_> {
     /// Describes a machine's drain in all namespaces, or predicts it.
     pub fn drain_report(&self, peer: &PeerId) -> DrainReport {
-        let mut report = self.survey_drain(peer, Reach::Cluster).report;
+        let survey = self.survey_drain(peer, Reach::Cluster);
+        let result = self.brain.state().drains_of(peer).all.last().map(|drain| self.result_of(peer, drain, &survey));
+        let mut report = survey.report;
+        report.result = result;
         for sentences in [&mut report.warnings, &mut report.pauses, &mut report.obstacles, &mut report.remaining] {
             let more = sentences.len().saturating_sub(SENTENCES_MAX);
             sentences.truncate(SENTENCES_MAX);
@@ -68,15 +74,16 @@ impl View<'_> {
         warnings.take(SENTENCES_MAX).collect()
     }
 
-    fn survey_drain(&self, peer: &PeerId, reach: Reach) -> Survey {
+    pub(super) fn survey_drain(&self, peer: &PeerId, reach: Reach) -> Survey {
         let (index, mut survey) = (self.brain.index(), Survey::default());
         let draining = index.machines.get(peer).is_some_and(|machine| machine.draining);
         (survey.report.machine, survey.report.draining) = (self.name_of(peer), draining);
+        let drain = self.brain.state().drains_of(peer).all.pop();
         let mut services: BTreeMap<(&AppId, &str), BTreeMap<&str, &Claim>> = BTreeMap::new();
         for claim in index.claims_of(peer) {
             let task = &claim.task;
             let is_visible = self.only(reach).is_none_or(|only| only == task.app.namespace);
-            if is_visible && (!claim.state.has_ended() || draining && self.is_displaced(claim)) {
+            if is_visible && (!claim.state.has_ended() || draining && self.is_displaced(claim, drain.as_ref())) {
                 let kept = services.entry((&task.app, &task.service)).or_default().entry(&task.slot).or_insert(claim);
                 if kept.state.has_ended() {
                     *kept = claim;
@@ -90,6 +97,12 @@ impl View<'_> {
             let tasks: Vec<(&Claim, Fate)> = claims.into_values().zip(fates).collect();
             survey.report.obstacles.extend(self.budget_obstacle(&tasks));
             tasks.iter().for_each(|(claim, fate)| self.describe_drained(peer, claim, fate, &mut survey));
+            for (claim, _) in tasks.iter().filter(|(_, fate)| draining && *fate == Fate::Moves) {
+                if let Some((text, blame)) = self.failed_handover(peer, claim, drain.as_ref()) {
+                    survey.report.obstacles.push(text);
+                    survey.blame.get_or_insert(blame);
+                }
+            }
         }
         for (volume, (switch, services)) in std::mem::take(&mut survey.pauses) {
             survey.report.pauses.push(format!("the switchover of volume {volume} pauses {}", listed(services)));
@@ -119,14 +132,14 @@ impl View<'_> {
     }
 
     /// The claims of a task's slot that came after this one.
-    fn successors(&self, claim: &Claim) -> impl Iterator<Item = &ClaimEntry> {
+    pub(super) fn successors(&self, claim: &Claim) -> impl Iterator<Item = &ClaimEntry> {
         let (task, attempt) = (&claim.task, claim.attempt);
         let entries = self.brain.index().slots(&task.app, &task.service).and_then(|slots| slots.get(&task.slot));
         entries.into_iter().flatten().filter(move |entry| entry.claim.attempt > attempt)
     }
 
-    /// Whether a drain has stopped a task that is still wanted, and no replacement has served yet.
-    fn is_displaced(&self, claim: &Claim) -> bool {
+    /// Whether a drain has stopped a task that is still wanted, and no replacement has taken over yet.
+    fn is_displaced(&self, claim: &Claim, drain: Option<&Drain>) -> bool {
         let task = &claim.task;
         let is_open = |spec: &ServiceSpec| {
             let is_finished = self.brain.documents().get(&task.app).is_none_or(|document| {
@@ -137,7 +150,10 @@ impl View<'_> {
         StopReason::of_claim(claim) == Some(StopReason::Draining)
             && !task.app.is_framework()
             && self.service_wanting(task).is_some_and(is_open)
-            && !self.successors(claim).any(|entry| serves(entry) || entry.claim.state > ClaimState::Running)
+            && match self.owed_successor(claim, drain) {
+                Some(spec) => !self.has_stable_successor(claim, spec),
+                None => !self.successors(claim).any(|entry| serves(entry) || entry.claim.state > ClaimState::Running),
+            }
     }
 
     /// `placed` counts the tasks of this service that are expected on each machine.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use rialto_client::{Client, Error};
-use rialto_protocol::api::DrainReport;
+use rialto_protocol::api::{ChangeState, DrainReport};
 use tokio::time::{sleep, timeout};
 
 use crate::commands::volume_move;
@@ -26,6 +26,7 @@ pub async fn drain(
     out: Output,
     machine: &str,
     move_volumes: bool,
+    force: bool,
     wait: Option<Duration>,
 ) -> Result<(), Failure> {
     if wait.is_some() && describe(client, machine).await?.is_none() {
@@ -41,13 +42,20 @@ pub async fn drain(
             forecast.pauses.iter().for_each(|pause| report(one_line(pause)));
             warn(&forecast.warnings, &mut warned);
         }
-        client.drain(machine, true).await?;
     }
+
+    // Moving the volumes has begun a drain already, which this request joins or repeats.
+    let id = client.start_drain(machine, force).await?;
+    let id = id.as_deref();
+    if let Some(id) = id {
+        report(format!("the drain of {machine} is change {}", one_line(id)));
+    }
+
     // The drain has begun, so a failure here is not the command's.
     let Ok(Some(mut state)) = describe(client, machine).await else {
         report(format!("draining {machine}: it accepts no new tasks; a task whose volume is there stays down"));
         let Some(limit) = wait else { return Ok(()) };
-        return out.data(&follow(client, machine, limit, &mut warned).await?, String::new);
+        return out.data(&follow(client, machine, id, limit, &mut warned).await?, String::new);
     };
     match state.moving {
         0 => report(format!("draining {machine}: it accepts no new tasks")),
@@ -58,7 +66,7 @@ pub async fn drain(
     }
     warn(&state.warnings, &mut warned);
     match wait {
-        Some(limit) => state = follow(client, machine, limit, &mut warned).await?,
+        Some(limit) => state = follow(client, machine, id, limit, &mut warned).await?,
         None => {
             state
                 .obstacles
@@ -85,10 +93,12 @@ fn warn(warnings: &[String], warned: &mut BTreeSet<String>) {
     }
 }
 
-/// Waits until the drain has ended, and returns its last report.
+/// Waits until the drain has ended, and returns its last report. Without an `id`, the machine's peer records no result,
+/// so the report decides.
 async fn follow(
     client: &Client,
     machine: &str,
+    id: Option<&str>,
     limit: Duration,
     warned: &mut BTreeSet<String>,
 ) -> Result<DrainReport, Failure> {
@@ -108,16 +118,35 @@ async fn follow(
             }
         };
         answered = Instant::now();
-        if state.draining && state.remaining.is_empty() {
+        let failure = |exit, text: String| Failure::new(exit, one_line(&text)).hint(keeps_draining.as_str());
+        let is_late = began.elapsed() > limit;
+
+        // The latest result may be another drain's: an earlier one if the peer lags, or a later one.
+        let result = state.result.as_ref().filter(|result| Some(result.id.as_str()) == id);
+        let has_succeeded = match result {
+            Some(result) if result.recorded => match result.state {
+                ChangeState::Succeeded => true,
+                ChangeState::Cancelled => {
+                    return Err(Failure::new(Exit::Failed, format!("the drain of {machine} was cancelled")));
+                }
+                _ => {
+                    let reason = result.reason.as_deref().unwrap_or(result.state.name());
+                    return Err(failure(Exit::Failed, format!("the drain of {machine} cannot end: {reason}")));
+                }
+            },
+            // The machine is about to record the end. The command must not return earlier, because a shutdown may follow.
+            Some(result) => is_late && result.state == ChangeState::Succeeded,
+            None => state.draining && state.remaining.is_empty(),
+        };
+        if has_succeeded {
             warn(&state.warnings, warned);
             report(format!("drained {machine}: it runs no tasks"));
             return Ok(state);
         }
+
         if state.draining && state.obstacles.is_empty() {
             unobstructed = answered;
         }
-        let failure = |exit, text: String| Failure::new(exit, one_line(&text)).hint(keeps_draining.as_str());
-        let is_late = began.elapsed() > limit;
         if !state.draining && unobstructed.elapsed() > RETRY_TIME {
             return Err(Failure::new(Exit::Failed, format!("the drain of {machine} was cancelled")));
         }

@@ -5,14 +5,17 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
+use rialto_node_workers::http::forward::encode;
 use rialto_operations::findings::reported_symptoms;
 use rialto_protocol::api::findings::lines;
 use rialto_protocol::api::{
     DISK_FAULT, Dependents, DrainReport, Envelope, ErrorCode, MachineRow, Machines, TypedStatus,
 };
 use rialto_protocol::base::ids::{InvitationId, PeerId};
+use rialto_protocol::effect::RequestError;
 use rialto_protocol::event;
 use rialto_protocol::model::setting::CLUSTER;
+use rialto_protocol::steward::drain::DrainChange;
 use rialto_protocol::view::{Eligible, View};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -27,6 +30,7 @@ use crate::volumes::send_bare;
 
 /// The health check fails if the brain does not respond within this time.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+const ONLY_ITSELF: &str = "only the machine itself can start or end its drain";
 
 /// The response of `GET /v1/healthz`.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -50,6 +54,20 @@ pub struct Version {
 pub struct Drained {
     pub machine: String,
     pub draining: bool,
+    /// The ID of the drain, for `GET /v1/changes/{change}`. A machine of protocol 5 records none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DrainOptions {
+    /// Stops working tasks even if their replacements fail.
+    #[serde(default, deserialize_with = "switch")]
+    force: bool,
+    /// The user for whom another peer forwards the request. It is ignored in a user's own request.
+    #[schemars(skip)]
+    author: Option<String>,
 }
 
 pub async fn healthz(api: Shared) -> Result<Json<Envelope<Health>>, Problem> {
@@ -125,9 +143,33 @@ pub async fn drain(
     api: Shared,
     identity: Identity,
     Segment(machine): Segment,
-    _: Options<NoOptions>,
+    Options(DrainOptions { force, author }): Options<DrainOptions>,
 ) -> Result<Response, Problem> {
-    set_draining(&api, identity, machine, true).await
+    let author = match author {
+        Some(author) if matches!(identity, Identity::Peer(_)) => author,
+        _ => api.user(),
+    };
+
+    let asked = machine.clone();
+    let (peer, row) = api.read_unconfined(move |view| view.find_machine(&asked, Eligible::Up)).await??;
+    if !api.read_unconfined(move |view| view.records_drains(&peer)).await? {
+        // Such a machine knows neither option, and its drain is always forced.
+        return set_draining(&api, identity, machine, true).await;
+    }
+
+    if peer != api.me {
+        check_forwarding(&identity, &machine, &row, ONLY_ITSELF)?;
+        let path = format!("/v1/machines/{}/drain?force={force}&author={}", peer.hex(), encode(&author));
+        return send_bare(&api, peer, &row.name, Method::POST, path).await;
+    }
+
+    match api.handle.submit(event::ClientRequest::Drain(DrainChange::Start { author, force })).await {
+        // A driver of the released interface takes only the released request.
+        Err(RequestError::Invalid(_)) if !force => api.handle.request(event::Request::Drain { on: true }).await?,
+        reply => reply?,
+    };
+    let change = api.read_unconfined(move |view| view.latest_drain(&peer)).await?;
+    Ok(api.answer_with(Drained { machine: row.name, draining: true, change }).await?.into_response())
 }
 
 pub async fn drain_report(
@@ -223,9 +265,9 @@ async fn set_draining(api: &Shared, identity: Identity, name: String, on: bool) 
     let (peer, row) = api.read_unconfined(move |view| view.find_machine(&asked, Eligible::Up)).await??;
     if peer == api.me {
         api.handle.request(event::Request::Drain { on }).await?;
-        return Ok(api.answer_with(Drained { machine: row.name, draining: on }).await?.into_response());
+        return Ok(api.answer_with(Drained { machine: row.name, draining: on, change: None }).await?.into_response());
     }
-    check_forwarding(&identity, &name, &row, "only the machine itself can start or end its drain")?;
+    check_forwarding(&identity, &name, &row, ONLY_ITSELF)?;
     let action = if on { "drain" } else { "undrain" };
     send_bare(api, peer, &row.name, Method::POST, format!("/v1/machines/{}/{action}", peer.hex())).await
 }

@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ChangeResult;
+
 /// The response of `GET /v1/machines/{machine}/drain`. Before a drain, it is a forecast. Each list holds sentences.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
@@ -20,4 +22,7 @@ pub struct DrainReport {
     pub obstacles: Vec<String>,
     /// What the drain still waits for. It has ended when this is empty.
     pub remaining: Vec<String>,
+    /// The result of the machine's latest drain. A machine of protocol 5 records none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<ChangeResult>,
 }

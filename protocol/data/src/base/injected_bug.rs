@@ -192,6 +192,12 @@ pub enum OutageBug {
     NoPatience,
     /// A drain stops the users of a mirror before the mirror can switch over.
     StopUsersEarly,
+    /// Scaling down stops the highest slots, even if only they work.
+    ScaleDownBySlot,
+    /// A new task counts as stable as soon as it is ready.
+    SkipMonitoring,
+    /// A drain stops a working task after a fixed time, although its successor is failing.
+    GiveUpHandover,
 }
 
 /// A bug in the resizing of tasks.

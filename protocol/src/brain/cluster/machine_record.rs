@@ -1,4 +1,4 @@
-//! This machine's own record in the ledger, and the requests that change it: describe and drain.
+//! This machine's own record in the ledger, and the requests that change it: describe and restart.
 
 use std::sync::Arc;
 
@@ -10,18 +10,6 @@ use crate::brain::volumes;
 use crate::effect::{Reply, RequestError};
 use crate::event::Description;
 use crate::model::Machine;
-
-pub(in crate::brain) fn drain(env: &mut Env, agent: &mut Agent, request: u64, on: bool) -> Result<(), RequestError> {
-    let Some(mut machine) = env.own_machine() else {
-        return Err(RequestError::Invalid("this machine has not registered itself yet; try again shortly".into()));
-    };
-    if machine.draining != on || machine.switched_off {
-        (machine.draining, machine.switched_off) = (on, false);
-        agent.write_machine(env, machine);
-    }
-    env.cx.reply_when_durable(request, Reply::Done);
-    Ok(())
-}
 
 pub(in crate::brain) fn describe(
     env: &mut Env,

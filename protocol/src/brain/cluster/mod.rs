@@ -13,6 +13,7 @@
 //! - `tls`: this machine's TLS listener, and the replacement of the cluster's TLS root.
 
 mod admission;
+mod drains;
 mod expired;
 mod machine_labels;
 mod machine_record;
@@ -28,8 +29,9 @@ use self::admission::Admissions;
 use self::members::Links;
 use self::place::Places;
 use crate::brain::state::Applied;
+pub(super) use drains::{change_drain, drain};
 pub(super) use machine_labels::label_machine;
-pub(super) use machine_record::{announce_restart, describe, drain};
+pub(super) use machine_record::{announce_restart, describe};
 pub(super) use members::{REMEMBERED, unfreeze, unfreeze_all};
 pub(super) use removal::{depart, retire};
 pub(super) use revocation::revoke;

@@ -50,6 +50,7 @@ impl Brain {
             ClientRequest::ClusterBackup { at, change } => resources::change_backups(env, id, at, change),
             ClientRequest::Retire { peer } => cluster::retire(env, &mut self.retention, id, peer),
             ClientRequest::Pool { name, change } => resources::change_pool(env, id, &name, change),
+            ClientRequest::Drain(change) => cluster::change_drain(env, &mut self.agent, id, change),
             ClientRequest::Setting(change) => resources::change_setting(env, id, &change),
         }
     }
@@ -96,7 +97,7 @@ impl Brain {
             }
             Request::Unfreeze => cluster::unfreeze_all(env, id),
             Request::Depart { peer, force, last } => cluster::depart(env, &mut self.retention, id, peer, force, last),
-            Request::Drain { on } => cluster::drain(env, &mut self.agent, id, on),
+            Request::Drain { on } => cluster::drain(env, &mut self.agent, id, &scope.user, on),
             Request::LabelMachine(changes) => cluster::label_machine(env, &mut self.agent, id, changes),
             Request::Relocate(all) => {
                 steward::relocate(env, all);

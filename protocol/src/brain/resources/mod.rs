@@ -46,7 +46,7 @@ pub(super) use restores::volume_restored;
 pub(super) use routes::{change_route_settings, check_routes, set_route_histories, with_route_histories};
 pub(crate) use secrets::duty;
 pub(super) use secrets::{check_secret_room, seal_put, secret_put, secrets_tick};
-pub(super) use settings::change_setting;
+pub(super) use settings::{change_setting, write_report};
 pub(crate) use subnets::shared_ports;
 pub(super) use subnets::{own_port_clash, port_clash, with_addresses};
 pub(super) use volumes::{volume_make, volume_release, volume_remove, volumes_tick};

@@ -83,7 +83,7 @@ fn check_room(env: &Env, SettingChange { topic, scope, max, .. }: &SettingChange
     Err(RequestError::Denied(refusal))
 }
 
-fn write_report(env: &mut Env, change: &SettingChange) -> Result<(), RequestError> {
+pub(in crate::brain) fn write_report(env: &mut Env, change: &SettingChange) -> Result<(), RequestError> {
     let SettingChange { topic, scope, name, max, .. } = change;
     let entry = change.value.as_ref().map(|_| entry_of(env, change)).transpose()?;
     let (id, me, reports) = (key(topic, scope, name), env.cx.me(), &env.state.index().reports);

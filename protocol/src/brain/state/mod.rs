@@ -34,6 +34,7 @@ mod cluster_backups;
 mod confined;
 mod declared;
 mod documents;
+mod drains;
 mod evictions;
 mod floating;
 mod frameworks;

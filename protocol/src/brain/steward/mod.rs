@@ -61,6 +61,7 @@ mod service_state;
 mod sidecars;
 mod sites;
 mod sleep;
+mod stability;
 mod status;
 mod successors;
 mod summaries;
@@ -166,6 +167,8 @@ struct StewardedApp {
     refusals: BTreeMap<(String, PeerId), u64>,
     /// By service, the replacements that are being prepared.
     preparations: BTreeMap<String, prepare::Preparations>,
+    /// By service, since when its tasks have been ready. It covers only the services whose tasks are being exchanged.
+    ready_since: BTreeMap<String, stability::ReadySince>,
     /// By service, the machine that prepares for the loss of a suspect one.
     standbys: BTreeMap<String, prepare::Standby>,
     /// By service, the unhealthy task that was stopped last.

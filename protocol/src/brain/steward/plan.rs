@@ -7,7 +7,7 @@ use super::Steward;
 use super::dependencies::await_recovery;
 use super::sidecars::await_owners;
 use crate::base::ids::{AppId, PeerId};
-use crate::base::injected_bug::InjectedBug;
+use crate::base::injected_bug::{InjectedBug, OutageBug};
 use crate::brain::env::{CLOCKS_AGREE_MS, Env};
 use crate::brain::rules::{self, NO_SLOTS, revision_of};
 use crate::brain::volumes;
@@ -106,7 +106,10 @@ impl Steward {
         // A schedule follows the majority clock, because this peer's own clock may be wrong.
         let now = if service.schedule.is_some() { env.majority_now() } else { env.cx.now() };
         let errors = stewarded.and_then(|stewarded| stewarded.error_verdict(name, revision));
-        let readiness = Readiness { errors, ..self.readiness(env, app, name, revision) };
+        let ready_since = stewarded.and_then(|stewarded| stewarded.ready_since.get(name)).cloned().unwrap_or_default();
+        let scales_down_by_slot = env.cx.outage_bug == Some(OutageBug::ScaleDownBySlot);
+        let readiness =
+            Readiness { errors, ready_since, scales_down_by_slot, ..self.readiness(env, app, name, revision) };
         let mut plan = reconcile_with(now, Some(work), claims, &self.surroundings(env), &readiness);
 
         // The planner sees only this service. These steps account for other services, volumes and disk quotas.
@@ -313,6 +316,10 @@ impl ClusterState for Surroundings<'_> {
 
     fn lets_finish(&self, machine: &PeerId, spec: &ServiceSpec) -> bool {
         self.env.state.lets_finish(machine, spec)
+    }
+
+    fn holds_drain(&self, machine: &PeerId) -> bool {
+        self.env.state.holds_drain(machine) && self.env.cx.outage_bug != Some(OutageBug::GiveUpHandover)
     }
 
     fn draining(&self, machine: &PeerId) -> bool {

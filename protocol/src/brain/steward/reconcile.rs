@@ -115,6 +115,7 @@ impl Steward {
         for name in names {
             self.merge_rollout_progress(env, app, &name);
             self.review_preparations(env, app, spec, &name);
+            self.review_stability(env, app, spec, &name);
 
             let mut plan = self.plan_among(env, app, spec, &name, in_flight.get(&name).unwrap_or(&BTreeSet::new()));
             totals.overlaps += plan.overlaps;
@@ -238,6 +239,7 @@ impl Steward {
 
         stewarded.answers.retain(|name, _| stewarded.waiting.contains_key(name));
         stewarded.preparations.retain(|name, _| spec.services.contains_key(name));
+        stewarded.ready_since.retain(|name, _| spec.services.contains_key(name));
         stewarded.replaced.retain(|name, _| spec.services.contains_key(name));
 
         stewarded

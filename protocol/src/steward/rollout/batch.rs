@@ -1,7 +1,7 @@
 //! Chooses the tasks that a rollout replaces next, and whether each stops before or after its replacement starts.
 
 use super::{Rollout, Step};
-use crate::model::{Mode, Sequence};
+use crate::model::{Mode, RolloutCommand, Sequence};
 use crate::steward::slot::Outdated;
 use crate::wire::StopReason;
 
@@ -18,12 +18,16 @@ impl Rollout<'_> {
         let mut room = batch_size.saturating_sub(input.moving).min(self.canaries_left());
         // At most one batch of the desired tasks may be out of service, so only this many serving tasks may stop.
         let mut stoppable = (input.serving + batch_size).saturating_sub(input.wanted);
+        // A new task keeps its place in the batch until it is stable. Only broken tasks are replaced regardless.
+        let unstable = self.unstable_in_batch();
+        let awaits_whole_batch = unstable > 0 && self.delay_ms() > 0;
+        let mut unmonitored = batch_size.saturating_sub(input.moving + unstable);
 
         let mut stops = Vec::new();
         let mut all_ready = true;
         let mut fell_back = false;
         for task in input.outdated.iter().filter(|task| task.why == StopReason::Outdated) {
-            if room == 0 {
+            if room == 0 || (task.serves && (unmonitored == 0 || awaits_whole_batch)) {
                 break;
             }
             if task.not_before_ms > input.now.ms {
@@ -47,6 +51,7 @@ impl Rollout<'_> {
                 }
                 step.watch.batch_started();
                 room -= 1;
+                unmonitored -= 1;
                 continue;
             }
 
@@ -65,6 +70,7 @@ impl Rollout<'_> {
             }
             fell_back |= falls_back;
             room -= 1;
+            unmonitored = unmonitored.saturating_sub(1);
         }
 
         // The first stop would start the delay, so with a delay the whole batch must be ready.
@@ -74,6 +80,21 @@ impl Rollout<'_> {
         step.stop.append(&mut stops);
         step.watch.batch_started();
         fell_back
+    }
+
+    /// The number of new tasks whose monitoring holds the rollout back.
+    fn unstable_in_batch(&self) -> u32 {
+        let policy = &self.input.spec.rollout;
+
+        // Without update settings, one stable task vouches for the revision, so that a large service updates quickly.
+        let has_settings = policy.update.is_some() || (self.is_rollback && policy.rollback.is_some());
+        if !has_settings && self.probation.stable > 0 {
+            return 0;
+        }
+
+        // Nobody waits for the failures that the user has accepted.
+        let accepts_failures = self.pace.max_failure_ppm > 0 || self.approval == Some(RolloutCommand::Resume);
+        self.probation.unstable.saturating_sub(if accepts_failures { self.failed } else { 0 })
     }
 
     /// Whether the next batch must wait. With a delay, one batch finishes and the delay passes before the next begins.

@@ -1,0 +1,37 @@
+//! Reads the record of a machine's drains.
+
+use super::State;
+use crate::base::codec::decode;
+use crate::base::ids::PeerId;
+use crate::model::setting::{CLUSTER, Topic, key};
+use crate::steward::drain::Drains;
+
+impl State {
+    /// A machine's latest drains. A peer of protocol 5 records none.
+    pub(crate) fn drains_of(&self, peer: &PeerId) -> Drains {
+        let owners = self.index.reports.get(&key(Drains::NAME, CLUSTER, Drains::REPORT));
+        let value = owners.and_then(|owners| owners.get(peer)).and_then(|entry| entry.value.as_deref());
+        value.and_then(|value| decode(value).ok()).unwrap_or_default()
+    }
+
+    /// Whether a machine's working tasks stay for as long as their successors fail.
+    pub(crate) fn holds_drain(&self, peer: &PeerId) -> bool {
+        // A machine that shuts down cannot wait.
+        if !self.index.machines.get(peer).is_some_and(|machine| machine.draining && !machine.switched_off) {
+            return false;
+        }
+
+        // A drain without a record could not be forced.
+        let is_unforced = self.drains_of(peer).all.last().is_some_and(|drain| !drain.is_forced);
+        is_unforced && !self.must_leave_pool(peer)
+    }
+
+    /// Whether a machine's pool is being removed or exceeds its maximum. The pool undoes any other drain that is held
+    /// up, but it would wait for this one forever.
+    fn must_leave_pool(&self, peer: &PeerId) -> bool {
+        let Some(pool) = self.pool_of(peer) else { return false };
+        let members = self.index.machines.keys().filter(|other| !self.index.departed.contains_key(*other));
+        let size = members.filter(|other| self.pool_of(other).is_some_and(|of| of.spec.name == pool.spec.name)).count();
+        size > pool.bounds().1 as usize
+    }
+}
