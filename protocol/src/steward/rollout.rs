@@ -203,11 +203,16 @@ impl Step {
 /// Computes the next step. It never leaves fewer tasks serving than the desired number minus one batch. The step
 /// assumes that every replacement can start.
 pub fn step(input: RolloutInput<'_>) -> Step {
-    step_with(input, &Readiness::unchecked(), Probation::default(), &mut Vec::new())
+    step_with(input, &Readiness::unchecked(), &mut Vec::new())
 }
 
 /// Like [`step`], but stops a task only if its replacement is ready. Adds the tasks of the batch to `prepare`.
-pub(super) fn step_with(
+pub(super) fn step_with(input: RolloutInput<'_>, readiness: &Readiness, prepare: &mut Vec<Outdated>) -> Step {
+    monitored_step(input, readiness, Probation::default(), prepare)
+}
+
+/// Like [`step_with`], but also waits for the new tasks that are not stable yet.
+pub(super) fn monitored_step(
     mut input: RolloutInput<'_>,
     readiness: &Readiness,
     probation: Probation,

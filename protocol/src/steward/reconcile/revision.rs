@@ -88,7 +88,7 @@ impl<C: ClusterState> Pass<'_, C> {
             progress,
             watch,
         };
-        let step = rollout::step_with(input, self.readiness, self.probation(own), &mut plan.prepare);
+        let step = rollout::monitored_step(input, self.readiness, self.probation(own), &mut plan.prepare);
 
         plan.stop.extend(step.stop);
         if let Some(due_ms) = step.look_ms {
