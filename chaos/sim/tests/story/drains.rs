@@ -1,7 +1,8 @@
 //! Tests that the report of a drain predicts what then happens to the tasks.
 
 use rialto_protocol::api::DrainReport;
-use rialto_protocol::event::Request;
+use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::steward::drain::DrainChange;
 use rialto_sim::test_cluster::{TestCluster, service};
 
 use super::restores::{PER_REPLICA, deployed, home};
@@ -13,6 +14,11 @@ fn report(cluster: &TestCluster, machine: usize) -> DrainReport {
 pub fn drain(cluster: &mut TestCluster, machine: usize) {
     cluster.world.call(machine, Request::Drain { on: true }).unwrap().unwrap();
     cluster.wait("the start of the drain", 5_000, |cluster| report(cluster, machine).draining);
+}
+
+pub fn force(cluster: &mut TestCluster, machine: usize) {
+    let change = DrainChange::Start { author: "test".into(), force: true };
+    cluster.world.submit(machine, u64::MAX, ClientRequest::Drain(change));
 }
 
 #[test]

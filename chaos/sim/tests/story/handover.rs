@@ -143,7 +143,7 @@ fn consecutive_drains_cause_no_downtime() {
 }
 
 #[test]
-fn a_drain_finishes_even_if_no_successor_fits_or_becomes_ready() {
+fn a_drain_finishes_if_no_successor_fits_and_must_be_forced_if_none_becomes_ready() {
     for is_full in [true, false] {
         let (mut cluster, at) = one(4, 3, checked(1, 2_000, 3_600_000));
         if is_full {
@@ -156,8 +156,14 @@ fn a_drain_finishes_even_if_no_successor_fits_or_becomes_ready() {
         // The drain waits, because capacity may become free.
         let until = cluster.world.now_ms() + 25_000;
         served(&mut cluster, "a while", 26_000, |cluster| cluster.world.now_ms() >= until);
-        let within_ms = if is_full { 20_000 } else { START_DEADLINE_MS };
-        cluster.wait("an empty machine", within_ms, |cluster| cluster.world.machines[at].executor.live.is_empty());
+        if !is_full {
+            let until = cluster.world.now_ms() + START_DEADLINE_MS;
+            served(&mut cluster, "the deadline", START_DEADLINE_MS + 1_000, |cluster| cluster.world.now_ms() >= until);
+            let report = cluster.view(at).drain_report(&cluster.world.machines[at].id);
+            assert!(report.obstacles.concat().contains("does not become ready"), "{report:?}");
+            super::drains::force(&mut cluster, at);
+        }
+        cluster.wait("an empty machine", 20_000, |cluster| cluster.world.machines[at].executor.live.is_empty());
         if is_full {
             assert_eq!(cluster.running("one"), 0);
             cluster.scale("filler", 1);
