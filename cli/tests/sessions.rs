@@ -151,6 +151,24 @@ fn a_lock_holder_ignores_ctrl_z() {
 }
 
 #[test]
+fn a_drain_exits_by_its_own_recorded_result() {
+    let (_dir, peer) = peer(|request, response| {
+        // The machine is named after the state of its result. Its present report says that nothing is left to do.
+        let state = request.path.split('/').nth(3).unwrap_or_default();
+        response.json(json!({
+            "machine": state, "draining": true, "moving": 0, "warnings": [], "obstacles": [], "remaining": [],
+            "change": "abc", "result": { "id": "abc", "state": state, "reason": "a.web.1 exits", "recorded": true },
+        }));
+    });
+    for (state, code, text) in
+        [("succeeded", 0, "change abc"), ("failed", 1, "a.web.1 exits"), ("cancelled", 1, "was cancelled")]
+    {
+        let (found, _, err) = invoke(&peer, &format!("machine drain {state} --wait"));
+        assert!(found == code && err.contains(text), "{state}: {found}: {err}");
+    }
+}
+
+#[test]
 fn a_drain_reports_its_effects_and_why_it_does_not_end() {
     let (_dir, peer) = peer(|request, response| {
         let machine = request.path.split('/').nth(3).unwrap_or_default();

@@ -79,6 +79,7 @@ mod spare;
 mod standing_forecast;
 mod start_rate;
 mod stewards;
+mod stop_last;
 mod stored_data;
 mod strict;
 mod subnets;
