@@ -2,6 +2,7 @@
 //!
 //! - `members`: drives the failure detector and turns its commands into actions and records.
 //! - `admission`: invitations, and the admission of joining machines.
+//! - `drains`: starts and ends this machine's drain, and records its result.
 //! - `expired`: which records about expired tokens and invitations are deleted.
 //! - `machine_record`: this machine's own record, and the requests that change it.
 //! - `machine_labels`: the labels that users set on this machine while it runs.
