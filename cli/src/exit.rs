@@ -160,7 +160,8 @@ impl From<Error> for Failure {
     }
 }
 
-fn is_failed_dependency(body: &ErrorBody) -> bool {
+/// Whether a wait has ended because a service depends on a job that has failed.
+pub fn is_failed_dependency(body: &ErrorBody) -> bool {
     body.code == ErrorCode::Unplaceable && body.place.as_deref() == Some(FAILED_DEPENDENCY)
 }
 

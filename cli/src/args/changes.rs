@@ -64,7 +64,7 @@ pub struct Scale {
     pub waiting: Waiting,
 }
 
-/// Show who changed an app, and when.
+/// Show who changed an app, when, and with what result.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
@@ -75,6 +75,8 @@ Each row gives the time, by the clock of the machine that accepted the change, a
 user of that machine, `token` for a request over TCP, or `steward` for an automatic rollback or an
 autoscaling step. Image names are shown. Other text values may be secret, so only the fact that they
 changed is shown.
+
+RESULT says what became of a change. `rialto wait APP --change REVISION` prints the details.
 
 Conflicts between concurrent changes are printed on stderr. The next deploy resolves them.")]
 pub struct History {

@@ -6,12 +6,11 @@ use rialto_protocol::model::snapshots::REPLACED_HOURS;
 use rialto_recovery::api::{AppBackupRow, AppRestoreBody, BackupPlace, DrillBody, RecoveryLine};
 use serde_json::json;
 
+use super::change::{Awaited, Before, Subject};
 use super::deadline::Deadline;
-use super::deploy::{track_readiness, wait_until_ready};
 use super::history;
 use crate::args::{self, Drill, Format, RestoreApp};
 use crate::exit::{Exit, Failure, is_unknown_route};
-use crate::name::Name;
 use crate::output::{Output, one_line, pass, printable, report};
 use crate::{human, prompt, table};
 
@@ -79,9 +78,9 @@ pub async fn restore(client: &Client, out: Output, restore: RestoreApp) -> Resul
         return Ok(());
     }
     let wait = async |deadline: &Deadline| {
-        let spec = client.app(&app).await?.data.spec;
-        wait_until_ready(client, Name::of(&app), &spec, track_readiness(client, &app, &spec).await?, None, deadline)
-            .await
+        let before = Before::read(client, &app).await;
+        let awaited = Awaited { subject: Subject::Definition, names: std::slice::from_ref(&app), before: &before };
+        awaited.wait(client, deadline).await.end
     };
     Deadline::enforce(timeout, wait).await
 }

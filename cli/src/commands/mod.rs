@@ -1,7 +1,7 @@
 //! The commands. Most submodules implement the command of the same name.
 //!
 //! `deadline` enforces `--timeout`, and `disk_watch` reports a full disk while a command waits. `reminder` ends
-//! a long silence.
+//! a long silence. `change` waits for the result of a deploy, a rollback, a restart or a scale.
 //!
 //! `lock_session` and `lock_program` hold a lease and supervise a child for `lock` and `elect`. `watch` implements
 //! `--watch`, and `wait` also has the retry helpers that other commands use. `in_use` warns before a removal.
@@ -15,6 +15,7 @@ mod app_backups;
 mod audit;
 mod backup;
 mod backups;
+mod change;
 mod check;
 mod context;
 mod cp;

@@ -90,7 +90,7 @@ fn names(command: &mut CliCommand) -> Vec<(&mut String, usize)> {
         CliCommand::Stats(stats) => stats.name.iter_mut().collect(),
         CliCommand::Stop(stop) => stop.names.iter_mut().collect(),
         CliCommand::Top(top) => top.name.iter_mut().collect(),
-        CliCommand::Wait(wait) => vec![&mut wait.name],
+        CliCommand::Wait(wait) => wait.name.iter_mut().collect(),
         _ => Vec::new(),
     };
     let whole = words.into_iter().map(|word| {

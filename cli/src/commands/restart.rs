@@ -4,9 +4,8 @@ use rialto_client::{Client, new_change};
 use rialto_protocol::api::{ErrorCode, TaskRow};
 use rialto_protocol::model::AppSpec;
 
+use super::change::{Awaited, Before, Subject, Submitted, unconfirmed};
 use super::deadline::Deadline;
-use super::deploy::rollout::{RolloutTracker, latest_rollouts};
-use super::deploy::{track_readiness, wait_until_ready};
 use crate::args::Restart;
 use crate::exit::Failure;
 use crate::name::Name;
@@ -30,19 +29,19 @@ pub async fn restart(client: &Client, out: Output, restart: Restart, deadline: &
     };
     name.check(&found)?;
     let (app, mut spec) = (name.app, found.spec);
-    // Wait only for the selected services.
     spec.services.retain(|service, _| name.means(service));
     if name.slot.is_some() {
         return one(client, out, &restart, name, &spec, deadline).await;
     }
-    let (before, earlier) = (track_readiness(client, app, &spec).await?, latest_rollouts(client, app).await);
-    let changed = client.restart_app(app, name.service, new_change()).await?.data;
+    let before = if restart.detach { Before::default() } else { Before::read(client, app).await };
+    let id = new_change();
+    let changed = client.restart_app(app, name.service, id).await.map_err(|error| unconfirmed(error, id))?.data;
     report(format!("restarting {}", name.whole));
+    let mut submitted = Submitted::announce(changed, id);
     if !restart.detach {
-        let tracker = RolloutTracker::of(client, name, earlier).await?;
-        wait_until_ready(client, name, &spec, before, Some(&tracker), deadline).await?;
+        submitted.wait(client, &[name.whole.to_string()], &before, deadline).await?;
     }
-    out.data(&changed, String::new)
+    out.data(&submitted, String::new)
 }
 
 /// `project` has supplied a missing name.
@@ -61,12 +60,17 @@ async fn one(
 ) -> Result<(), Failure> {
     // The other replicas may be down for their own reasons. A job's task may never run again, so its service is awaited.
     let is_job = spec.services.values().any(|service| service.is_batch() || service.schedule.is_some());
-    let awaited = if is_job { task.without_slot() } else { task };
-    let before = track_readiness(client, task.app, spec).await?;
+    let before = if restart.detach { Before::default() } else { Before::read(client, task.app).await };
     let ended = client.restart(named(restart)).await?.data;
     report(format!("restarting {}", ended.task));
     if !restart.detach {
-        wait_until_ready(client, awaited, spec, before, None, deadline).await?;
+        let (subject, name) = match ended.claim.as_deref().filter(|_| !is_job) {
+            Some(claim) => (Subject::Successor(claim), ended.task.as_str()),
+            None => (Subject::Definition, task.without_slot().whole),
+        };
+        let names = [name.to_string()];
+        let awaited = Awaited { subject, names: &names, before: &before };
+        awaited.wait(client, deadline).await.end?;
     }
     out.data(&ended, String::new)
 }

@@ -6,15 +6,13 @@ use std::collections::BTreeSet;
 
 use rialto_client::{Client, new_change};
 use rialto_protocol::api::{Changed, TypedHistory, TypedRevision};
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::images::digest_of;
 
+use super::change::{Before, Submitted, unconfirmed};
 use super::deadline::Deadline;
-use super::deploy::readiness::Readiness;
-use super::deploy::rollout::{RolloutTracker, latest_rollouts};
-use super::deploy::wait_until_ready;
 use super::history::short;
-use super::scale::named_spec;
 use super::wait::warn_if_stuck;
 use crate::args::Rollback;
 use crate::exit::{Exit, Failure};
@@ -30,29 +28,23 @@ pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Resul
             "name the app {app}, or undo the latest rollout of one service with `rialto rollback {whole}`"
         )));
     }
-    let Some(limit) = rollback.waiting.limit() else {
-        let changed = change(client, name, &rollback).await?;
-        warn_if_stuck(client, name.whole).await;
-        return out.data(&changed, String::new);
-    };
-    // A removed app has no tasks and no specification until the rollback.
-    let tasks = client.tasks(Some(name.app), true).await.map(|answer| answer.data.tasks).unwrap_or_default();
-    let rollouts = latest_rollouts(client, name.app).await;
-    let changed = change(client, name, &rollback).await?;
-    let wait = async |deadline: &Deadline| {
-        let spec = named_spec(client, name.app, name.service).await?;
-        let mut readiness = Readiness::new(&spec);
-        readiness.ignore_existing(&tasks);
-        let tracker = RolloutTracker::of(client, name, rollouts).await?;
-        wait_until_ready(client, name, &spec, readiness, Some(&tracker), deadline).await
-    };
-    Deadline::enforce(limit, wait).await?;
-    out.data(&changed, String::new)
+    let limit = rollback.waiting.limit();
+    let before = if limit.is_some() { Before::read(client, name.app).await } else { Before::default() };
+    let id = new_change();
+    let mut submitted = Submitted::announce(change(client, name, &rollback, id).await?, id);
+    match limit {
+        Some(limit) => {
+            let names = [name.whole.to_string()];
+            Deadline::enforce(limit, async |deadline| submitted.wait(client, &names, &before, deadline).await).await?;
+        }
+        None => warn_if_stuck(client, name.whole).await,
+    }
+    out.data(&submitted, String::new)
 }
 
-async fn change(client: &Client, name: Name<'_>, rollback: &Rollback) -> Result<Changed, Failure> {
+async fn change(client: &Client, name: Name<'_>, rollback: &Rollback, id: ChangeId) -> Result<Changed, Failure> {
     if name.service.is_some() {
-        return super::rollout::order(client, name.whole, "rollback", "rolled back").await;
+        return super::rollout::order(client, name.whole, "rollback", "rolled back", id).await;
     }
     let Rollback { app, to, .. } = rollback;
     // `--revision` may name a revision of an earlier generation.
@@ -62,7 +54,7 @@ async fn change(client: &Client, name: Name<'_>, rollback: &Rollback) -> Result<
         None => before_the_last(&history)?,
     };
     preview::confirm(client, rollback, &history, revision).await?;
-    let changed = client.rollback(app, revision, new_change()).await?.data;
+    let changed = client.rollback(app, revision, id).await.map_err(|error| unconfirmed(error, id))?.data;
     match changed.changed {
         true => report(format!("rolled {app} back to revision {}", short(revision))),
         false => report(format!("{app} already matches revision {}", short(revision))),

@@ -2,6 +2,7 @@
 
 use rialto_client::{Client, new_change};
 use rialto_protocol::api::{Changed, RolloutRow};
+use rialto_protocol::base::ids::ChangeId;
 
 use super::watch;
 use crate::args::{Rollout, RolloutStatus};
@@ -19,13 +20,13 @@ pub async fn rollout(client: &Client, out: Output, rollout: Rollout) -> Result<(
         Rollout::Promote(target) => (target, "promote", "promoted"),
         Rollout::Rollback(target) => (target, "rollback", "rolled back"),
     };
-    out.data(&order(client, &target.name, action, done).await?, String::new)
+    out.data(&order(client, &target.name, action, done, new_change()).await?, String::new)
 }
 
 /// Applies an action to the rollout of `APP` or `APP.SERVICE`. `done` is the action's past participle.
-pub async fn order(client: &Client, name: &str, action: &str, done: &str) -> Result<Changed, Failure> {
+pub async fn order(client: &Client, name: &str, action: &str, done: &str, id: ChangeId) -> Result<Changed, Failure> {
     let (app, service) = parts(name);
-    let changed = client.order_rollout(app, service, action, new_change()).await?.data;
+    let changed = client.order_rollout(app, service, action, id).await?.data;
     report(match changed.changed {
         true => format!("rollout of {name} {done}"),
         false => format!("rollout of {name} was already {done}"),

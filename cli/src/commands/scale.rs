@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use rialto_client::{Client, Wait, new_change};
 use rialto_protocol::api::{TaskRow, has_ended};
-use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::limits::REPLICAS_MAX;
 use tokio::time::sleep;
 
+use super::change::{Before, Submitted, unconfirmed};
 use super::deadline::Deadline;
-use super::deploy::{track_readiness, wait_until_ready};
 use super::wait::{explained, long_poll, retry, warn_if_stuck};
 use crate::args::Scale;
 use crate::exit::{Exit, Failure};
@@ -40,28 +39,26 @@ pub async fn scale(client: &Client, out: Output, scale: Scale, deadline: Option<
     let mut changes = Vec::new();
     let mut awaited = Vec::new();
     for ScaleRequest { app, service, replicas } in requests {
-        let before = match deadline {
-            Some(_) => Some(track_readiness(client, &app, &named_spec(client, &app, service.as_deref()).await?).await?),
-            None => None,
-        };
-        let changed = client.scale(&app, service.as_deref(), replicas, new_change()).await?.data;
+        let before = if deadline.is_some() { Before::read(client, &app).await } else { Before::default() };
+        let id = new_change();
+        let answer = client.scale(&app, service.as_deref(), replicas, id).await;
+        let changed = answer.map_err(|error| unconfirmed(error, id))?.data;
         let name = service.map_or_else(|| app.clone(), |service| format!("{app}.{service}"));
         let count = human::count(u64::from(replicas), "replica");
         report(if changed.changed { format!("{name}: {count}") } else { format!("{name} already has {count}") });
+        changes.push(Submitted::announce(changed, id));
         if deadline.is_none() && (1..=CHECKED_MAX).contains(&replicas) {
             warn_if_stuck(client, &name).await;
         }
-        changes.push(changed);
-        awaited.extend(deadline.zip(before).map(|(deadline, before)| (name, replicas, before, deadline)));
+        awaited.push((name, replicas, before));
     }
-    for (whole, replicas, before, deadline) in awaited {
-        let name = Name::of(&whole);
+    for (submitted, (whole, replicas, before)) in changes.iter_mut().zip(awaited) {
+        let Some(deadline) = deadline else { break };
+        submitted.wait(client, std::slice::from_ref(&whole), &before, deadline).await?;
         if replicas == 0 {
             let ended = long_poll(deadline.left(), async |at_most| client.wait(&whole, Wait::Finished, at_most).await);
             explained(client, &whole, Wait::Finished, ended).await?;
         } else {
-            let spec = named_spec(client, name.app, name.service).await?;
-            wait_until_ready(client, name, &spec, before, None, deadline).await?;
             wait_until_surplus_has_stopped(client, &whole, replicas).await?;
         }
     }
@@ -78,13 +75,6 @@ async fn wait_until_surplus_has_stopped(client: &Client, name: &str, replicas: u
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// The app's specification with only this service, or with all.
-pub async fn named_spec(client: &Client, app: &str, service: Option<&str>) -> Result<AppSpec, Failure> {
-    let mut spec = client.app(app).await?.data.spec;
-    spec.services.retain(|name, _| service.is_none_or(|service| service == name));
-    Ok(spec)
 }
 
 /// Fails if the peer would refuse to scale a service or an app. A command with several checks all before it scales one.

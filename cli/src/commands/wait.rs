@@ -5,14 +5,17 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use rialto_client::{Client, Error, Wait as Until};
-use rialto_protocol::api::{ErrorCode, SLEEPING, TaskRow, has_ended, present};
+use rialto_protocol::api::{ChangeState, ErrorCode, SLEEPING, TaskRow, has_ended, present};
+use rialto_protocol::model::AppSpec;
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use super::change::{ARRIVAL_MAX, Awaited, Before, Subject};
 use super::deadline::Deadline;
 use super::deploy::progress::is_up;
 use super::ps::state;
 use crate::args::{self, Wait};
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::name::Name;
 use crate::output::{Output, one_line, report};
 
@@ -30,7 +33,10 @@ const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
 const EXPLAINED_MAX: usize = 3;
 
 pub async fn wait(client: &Client, out: Output, wait: Wait, deadline: &Deadline) -> Result<Exit, Failure> {
-    let name = Name::of(&wait.name);
+    if let Some(id) = &wait.change {
+        return for_change(client, out, wait.name.as_deref(), id, deadline).await.map(|()| Exit::Done);
+    }
+    let name = Name::of(wait.name.as_deref().unwrap_or_default());
     let app = client.app(name.app).await?.data;
     name.check(&app)?;
     let mut meant = app.spec.services.iter().filter(|(service, _)| name.means(service));
@@ -40,8 +46,12 @@ pub async fn wait(client: &Client, out: Output, wait: Wait, deadline: &Deadline)
         None if meant.all(|(_, service)| service.may_end()) => Until::Finished,
         None => Until::Running,
     };
-    let rows = long_poll(deadline.left(), async |at_most| request(client, name, until, at_most).await);
-    let rows = explained(client, name.whole, until, rows).await?;
+    let mut rows = reached(client, name, until, deadline).await?;
+    let unstarted = unstarted_jobs(&app.spec, &rows);
+    if name.slot.is_none() && !unstarted.is_empty() {
+        explained(client, name.whole, until, until_started(client, name.app, &unstarted, deadline)).await?;
+        rows = reached(client, name, until, deadline).await?;
+    }
     out.data(&rows, String::new)?;
     let asleep: BTreeSet<&String> = rows.iter().filter(|row| row.state == SLEEPING).map(|row| &row.service).collect();
     asleep.iter().for_each(|service| report(format!("{}.{service} is sleeping", name.app)));
@@ -59,6 +69,98 @@ pub async fn wait(client: &Client, out: Output, wait: Wait, deadline: &Deadline)
     let failed: Vec<&TaskRow> = last.filter(|row| counts && is_failed(row)).collect();
     failed.iter().for_each(|row| report(format!("{} {}", row.task, state(row))));
     Ok(if failed.is_empty() { Exit::Done } else { Exit::Failed })
+}
+
+/// Returns the named tasks once they have reached a state.
+async fn reached(client: &Client, name: Name<'_>, until: Until, deadline: &Deadline) -> Result<Vec<TaskRow>, Error> {
+    let rows = long_poll(deadline.left(), async |at_most| request(client, name, until, at_most).await);
+    explained(client, name.whole, until, rows).await
+}
+
+/// Waits for a change that any client has made at any peer.
+async fn for_change(
+    client: &Client,
+    out: Output,
+    name: Option<&str>,
+    id: &str,
+    deadline: &Deadline,
+) -> Result<(), Failure> {
+    let app = name.map(|name| Name::of(name).app);
+    let id = match app {
+        Some(app) => full_id(client, app, id).await?,
+        None => id.to_string(),
+    };
+
+    // The first answer names the app. The change may still be on its way to this peer.
+    let end = Instant::now() + deadline.left().min(ARRIVAL_MAX);
+    let first = loop {
+        match retry(async || client.change_result(&id, Duration::ZERO).await).await {
+            Ok(answer) => break answer.data,
+            Err(error)
+                if error.code() == Some(ErrorCode::NotFound) && !error.is_unknown_route() && Instant::now() < end =>
+            {
+                sleep(RETRY_INTERVAL).await;
+            }
+            Err(error) => {
+                let hint = "use an upgraded peer, or `rialto wait APP`";
+                return Err(needing_upgrade(error, "this peer's version has no results of changes", hint));
+            }
+        }
+    };
+    if let Some(app) = app.filter(|app| first.app.as_deref() != Some(*app)) {
+        return Err(Failure::new(Exit::NotFound, format!("{app} has no change {id}")));
+    }
+
+    let names = Vec::from_iter(first.app);
+    let before = Before::default();
+    let awaited = Awaited { subject: Subject::Change(&first.id), names: &names, before: &before };
+    let verdict = awaited.wait(client, deadline).await;
+    verdict.end.map_err(|failure| failure.with(json!(verdict.result)))?;
+    out.data(&verdict.result, String::new)
+}
+
+/// Completes the last digits of a revision, as `rialto history` shows them. An unknown ID stays as it is.
+async fn full_id(client: &Client, app: &str, digits: &str) -> Result<String, Failure> {
+    let revisions = match retry(async || client.history(app, true).await).await {
+        Err(error) if error.code() == Some(ErrorCode::NotFound) => Vec::new(),
+        answer => answer?.data.revisions,
+    };
+    let ids = revisions.into_iter().map(|row| row.revision);
+    let mut meant: BTreeSet<String> = ids.filter(|id| id.ends_with(digits)).collect();
+    if meant.len() > 1 {
+        let message = format!("{digits} matches several revisions of {app}");
+        return Err(Failure::new(Exit::Refused, message).hint("give more digits"));
+    }
+    Ok(meant.pop_first().unwrap_or_else(|| digits.into()))
+}
+
+/// The jobs whose tasks are all of an earlier revision. What those have done says nothing about the present one.
+fn unstarted_jobs(spec: &AppSpec, rows: &[TaskRow]) -> Vec<String> {
+    let jobs = spec.services.iter().filter(|(_, one)| one.is_batch() && one.schedule.is_none() && one.replicas > 0);
+    let is_unstarted = |name: &&String| {
+        let mut own = rows.iter().filter(|row| row.service == **name).peekable();
+        own.peek().is_some() && own.all(|row| row.outdated)
+    };
+    jobs.map(|(name, _)| name).filter(is_unstarted).cloned().collect()
+}
+
+/// Waits until the present revision of these jobs has started or failed. An older peer cannot tell.
+async fn until_started(client: &Client, app: &str, jobs: &[String], deadline: &Deadline) -> Result<(), Failure> {
+    loop {
+        let result = match retry(async || client.app_result(app, jobs, deadline.left().min(EXPLAIN_AFTER)).await).await
+        {
+            Err(error) if error.is_unknown_route() => return Ok(()),
+            answer => answer?.data,
+        };
+        if result.state != ChangeState::Open {
+            return Ok(());
+        }
+        if deadline.left().is_zero() {
+            let message = format!("timed out: the present revision of {app} has not started");
+            return Err(Failure::new(Exit::TimedOut, message));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
 }
 
 /// Runs a wait for the tasks of `name`. If it takes long, reports the tasks that hold it up whenever they change.

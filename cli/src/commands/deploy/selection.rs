@@ -8,8 +8,8 @@ use std::path::Path;
 
 use rialto_client::Client;
 use rialto_protocol::api::listed;
+use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::volume::Content;
-use rialto_protocol::model::{AppSpec, ServiceSpec};
 
 use super::file::{self, LoadedApp};
 use super::{build, deployed_spec};
@@ -99,18 +99,11 @@ impl Selection {
             && !self.services.iter().any(|name| name == subject)
     }
 
-    /// The app or the services to wait for, by name. A service follows its dependencies, whose failure would hold it up.
-    pub fn awaited(&self, app: &str, spec: &AppSpec) -> Vec<(String, AppSpec)> {
-        if self.services.is_empty() {
-            return vec![(app.into(), spec.clone())];
-        }
-        let (mut left, mut awaited) = (self.part_of(spec).services, Vec::new());
-        loop {
-            let is_next = |service: &ServiceSpec| service.depends_on.keys().all(|other| !left.contains_key(other));
-            let next = left.iter().find(|(_, service)| is_next(service)).map(|(name, _)| name.clone());
-            let Some((name, service)) = next.and_then(|name| left.remove_entry(&name)) else { return awaited };
-            awaited
-                .push((format!("{app}.{name}"), AppSpec { services: [(name, service)].into(), ..AppSpec::default() }));
+    /// The name of the app, or those of the selected services.
+    pub fn names(&self, app: &str) -> Vec<String> {
+        match self.services.is_empty() {
+            true => vec![app.into()],
+            false => self.services.iter().map(|service| format!("{app}.{service}")).collect(),
         }
     }
 

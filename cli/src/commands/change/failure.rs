@@ -1,0 +1,230 @@
+//! Words a change that has not succeeded: its cause, the failing task's last lines, what serves, and the way back.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rialto_client::{Client, Part};
+use rialto_protocol::api::{ChangeResult, ChangeState, LogLine, TaskRow};
+use rialto_protocol::model::AppSpec;
+use rialto_protocol::model::app::RESTARTED_AFTER_SUCCESS;
+use tokio::time::{Instant, timeout_at};
+
+use super::display::Display;
+use super::{Awaited, Subject, how_to_wait, qualified};
+use crate::commands::deploy::progress::serves;
+use crate::commands::history::short;
+use crate::exit::{Exit, Failure};
+use crate::human;
+use crate::output::{one_line, report};
+
+/// The bounds of the output that is shown of a failing task.
+const LINES_MAX: u32 = 10;
+const LINE_CHARS_MAX: usize = 300;
+const OUTPUT_BYTES_MAX: usize = 64 << 10;
+
+/// Prints the details that it gets before `details_end`, and returns the failure.
+pub async fn explain(
+    client: &Client,
+    awaited: &Awaited<'_>,
+    result: &ChangeResult,
+    display: &Display<'_>,
+    details_end: Instant,
+) -> Failure {
+    if let Some(task) = &result.task {
+        // The task's name would select a later attempt.
+        let attempt = result.claim.as_ref().unwrap_or(task);
+        let output = timeout_at(details_end, read_output(client, attempt)).await.ok().flatten();
+        let lines = last_lines(&output.unwrap_or_default());
+        if !lines.is_empty() {
+            report(format!("last lines of {}:", one_line(task)));
+            lines.iter().for_each(|line| report(format!("  | {line}")));
+        }
+    }
+
+    let rows = display.rows.as_deref().unwrap_or_default();
+    let spec = display.spec.as_ref().filter(|_| display.rows.is_some());
+    if let Some(serving) = spec.and_then(|spec| serving(spec, rows, result.state)) {
+        report(format!("serving now: {serving}"));
+    }
+
+    let mut message = headline(awaited, result);
+    if result.state == ChangeState::Failed {
+        message += &other_failed_starts(awaited, rows, result);
+    }
+    let is_blamed = |row: &&TaskRow| row.claim.is_some() && row.claim == result.claim;
+    let has_exited_well =
+        rows.iter().find(is_blamed).is_some_and(|row| row.state == "exited" && row.exit_code == Some(0));
+    let mut hint = next_step(awaited, result, spec);
+    if has_exited_well {
+        hint = format!("{RESTARTED_AFTER_SUCCESS}; {hint}");
+    }
+    Failure::new(Exit::Failed, message).hint(hint)
+}
+
+pub fn paused(awaited: &Awaited<'_>, result: &ChangeResult) -> Failure {
+    let names: Vec<String> = result.paused.iter().map(|service| qualified(awaited.app(), service)).collect();
+    let first = names.first().map_or("", String::as_str);
+    let message = format!("the rollout of {} is paused, so the change is incomplete", names.join(", "));
+    Failure::new(Exit::Failed, message)
+        .hint(format!("continue with `rialto rollout resume {first}`, or roll back with `rialto rollback {first}`"))
+}
+
+pub fn timed_out(awaited: &Awaited<'_>, result: &ChangeResult, display: &Display<'_>, timeout: Duration) -> Failure {
+    let name = awaited.name();
+    let seconds = timeout.as_secs();
+    let is_rollout = display.rows.iter().flatten().any(|row| row.outdated && serves(row));
+    let goal = if is_rollout { "updated" } else { "running" };
+    let mut message = match awaited.names.is_empty() {
+        true => format!("the change has not ended after {seconds} s"),
+        false => format!("{name} is not {goal} after {seconds} s: {}", display.summary()),
+    };
+    if let Some(reason) = &result.reason {
+        message += &format!("\n  {}", one_line(reason));
+    }
+
+    // The estimate for an older peer has no ID.
+    let hint = match awaited.subject {
+        Subject::Change(id) if !result.id.is_empty() => format!("the cluster keeps trying; {}", how_to_wait(id)),
+        _ => format!("the cluster keeps trying; see `rialto ps {name}`, or go on waiting with `rialto wait {name}`"),
+    };
+    Failure::new(Exit::TimedOut, message).hint(hint)
+}
+
+fn headline(awaited: &Awaited<'_>, result: &ChangeResult) -> String {
+    let kind = if result.kind.is_empty() { "change" } else { result.kind.as_str() };
+    let object = result.machine.as_deref().unwrap_or(awaited.name());
+    let change = format!("the {kind} of {object}");
+    let by = result.replaced_by.as_ref().map(|id| format!(" by change {}", short(id))).unwrap_or_default();
+    let end = match result.state {
+        ChangeState::Failed if awaited.subject == Subject::Definition => {
+            let had_failed = result.claim.as_ref().is_none_or(|claim| awaited.before.ended.contains(claim));
+            format!("{object} is unchanged and {}", if had_failed { "had already failed" } else { "has failed" })
+        }
+        ChangeState::Failed => format!("{change} has failed"),
+        ChangeState::RolledBack => format!("{change} was rolled back"),
+        ChangeState::Superseded => format!("{change} was superseded{by}"),
+        ChangeState::Cancelled => format!("{change} was cancelled{by}"),
+        _ => format!("{change} has a result that this version of rialto does not know"),
+    };
+    one_line(&match &result.reason {
+        Some(reason) => format!("{end}: {reason}"),
+        None => end,
+    })
+}
+
+/// Describes the other services that have no running task and could not start one, as a missing image causes.
+fn other_failed_starts(awaited: &Awaited<'_>, rows: &[TaskRow], result: &ChangeResult) -> String {
+    let is_blamed = |row: &TaskRow| result.service.as_ref() == Some(&row.service);
+    let is_covered = |row: &&TaskRow| is_blamed(row) || (row.state == "running" && !row.outdated);
+    let mut covered: BTreeSet<&String> = rows.iter().filter(is_covered).map(|row| &row.service).collect();
+    let failed = rows.iter().filter(|row| row.state == "failed" && !awaited.before.is_old_failure(row));
+    let failed = failed.filter_map(|row| Some((row, row.reason.as_ref()?)));
+    let first = failed.filter(|(row, _)| covered.insert(&row.service));
+    let lines: Vec<String> =
+        first.map(|(row, reason)| format!("\n  {} has failed too: {}", row.task, one_line(reason))).collect();
+    lines.concat()
+}
+
+fn next_step(awaited: &Awaited<'_>, result: &ChangeResult, spec: Option<&AppSpec>) -> String {
+    let app = awaited.app();
+    if awaited.names.is_empty() {
+        return "see `rialto status`".into();
+    }
+    if !matches!(result.state, ChangeState::Failed | ChangeState::RolledBack) {
+        return format!("see `rialto history {app}`");
+    }
+
+    let logs = one_line(result.task.as_deref().unwrap_or(awaited.name()));
+    let mut steps = vec![format!("see `rialto logs {logs}`")];
+    let is_job =
+        |service: &&String| spec.and_then(|spec| spec.services.get(*service)).is_some_and(|one| one.is_batch());
+    if let Some(job) = result.service.as_ref().filter(is_job) {
+        steps.push(format!("the job runs again when it changes, or after `rialto restart {}`", qualified(app, job)));
+    }
+    match (&result.last_good, result.state) {
+        (Some(good), ChangeState::RolledBack) => steps.push(format!(
+            "to take the app's other services back too, run `rialto rollback {app} --revision {}`",
+            short(good)
+        )),
+        (Some(good), _) => steps.push(format!("go back with `rialto rollback {app} --revision {}`", short(good))),
+        (None, ChangeState::RolledBack) => {}
+        (None, _) => steps.push(format!("if an earlier revision has worked, go back with `rialto rollback {app}`")),
+    }
+    steps.join("; ")
+}
+
+/// Counts the tasks that serve, by service and version. Jobs serve nothing.
+fn serving(spec: &AppSpec, rows: &[TaskRow], state: ChangeState) -> Option<String> {
+    let other = if state == ChangeState::RolledBack { "the failed" } else { "an earlier" };
+    let mut services = Vec::new();
+    for (name, _) in spec.services.iter().filter(|(_, service)| !service.is_batch() && service.replicas > 0) {
+        let mut counts = Vec::new();
+        for (outdated, version) in [(false, "the current"), (true, other)] {
+            let is_meant =
+                |row: &&TaskRow| row.service == *name && row.outdated == outdated && !row.lost && serves(row);
+            let count = rows.iter().filter(is_meant).count() as u64;
+            if count > 0 {
+                counts.push(format!("{} of {version} version", human::count(count, "task")));
+            }
+        }
+        let tasks = if counts.is_empty() { "no task".into() } else { counts.join(" and ") };
+        services.push(format!("{name} has {tasks}"));
+    }
+    (!services.is_empty()).then(|| services.join("; "))
+}
+
+/// Returns the end of an attempt's output, or `None` if it cannot be read.
+async fn read_output(client: &Client, attempt: &str) -> Option<Vec<u8>> {
+    let part = Part { tail: Some(LINES_MAX), ..Part::default() };
+    let mut lines = client.logs(attempt, false, part).await.ok()?;
+    let mut output = Vec::new();
+    while let Ok(Some(line)) = lines.next().await {
+        if let LogLine::Output { data, .. } = line {
+            output.extend(STANDARD.decode(data).ok()?);
+            output.drain(..output.len().saturating_sub(OUTPUT_BYTES_MAX));
+        }
+    }
+    Some(output)
+}
+
+/// Returns the last lines of a task's output as bounded text, without control characters.
+fn last_lines(output: &[u8]) -> Vec<String> {
+    let text = String::from_utf8_lossy(output);
+    let lines: Vec<&str> = text.trim_end().lines().collect();
+    let last = &lines[lines.len().saturating_sub(LINES_MAX as usize)..];
+    last.iter().map(|line| one_line(&line.chars().take(LINE_CHARS_MAX).collect::<String>())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Before;
+    use super::*;
+
+    #[test]
+    fn the_last_lines_are_bounded_text() {
+        let output = format!("{}\x1b[2Jwiped\n{}\n", "early\n".repeat(50), "x".repeat(5_000));
+        let lines = last_lines(output.as_bytes());
+        assert_eq!((lines.len(), lines[8].as_str(), lines[9].len()), (10, " [2Jwiped", LINE_CHARS_MAX));
+        assert!(last_lines(b"\n").is_empty());
+    }
+
+    #[test]
+    fn a_failure_names_every_service_that_cannot_start() {
+        let row = |service: &str, state: &str| -> TaskRow {
+            let row = serde_json::json!({
+                "task": format!("shop.{service}.1"), "app": "shop", "service": service, "slot": "1", "state": state,
+                "ports": [], "attempt": 1, "reason": format!("no image {service}"),
+            });
+            serde_json::from_value(row).unwrap()
+        };
+        let mut rows = ["a", "a", "a", "b", "b", "c"].map(|service| row(service, "failed")).to_vec();
+        rows.push(row("c", "running"));
+        let mut result = ChangeResult::default();
+        result.service = Some("a".into());
+        let before = Before::default();
+        let awaited = Awaited { subject: Subject::Definition, names: &[], before: &before };
+        assert_eq!(other_failed_starts(&awaited, &rows, &result), "\n  shop.b.1 has failed too: no image b");
+    }
+}
