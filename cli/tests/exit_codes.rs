@@ -7,8 +7,12 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use program::fake::Responder;
-use program::{invoke, output, peer, rialto, row};
+use program::{invoke, output, peer, rialto, row, unknown_route};
 use serde_json::{Value, json};
+
+fn empty_history() -> Value {
+    json!({ "app": "shop", "generation": 1, "revisions": [], "conflicts": [] })
+}
 
 #[test]
 fn api_errors_map_to_exit_codes() {
@@ -112,7 +116,7 @@ fn the_log_of_a_recent_job_comes_from_the_archive_if_only_its_outcome_is_left() 
 }
 
 #[test]
-fn deploy_waits_and_reports_pending_tasks() {
+fn deploy_waits_and_reports_pending_tasks_at_an_older_peer() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("shop.yaml");
     std::fs::write(&file, "name: shop\nservices:\n  web:\n    image: host\n    deploy: {replicas: 2}\n").unwrap();
@@ -143,7 +147,8 @@ fn deploy_waits_and_reports_pending_tasks() {
                     let waits = json!({ "task": "shop.web.1", "service": "web", "reason": "no room", "machine": null });
                     response.json(json!({ "tasks": [row("pending", waits)] }));
                 }
-                _ => response.refuse(404, "not_found", "?"),
+                (_, "/v1/apps/shop/history") => response.json(empty_history()),
+                _ => unknown_route(response),
             }
         })
     };
@@ -353,7 +358,9 @@ shop
 warning: the rollback stops shop.db
 rolled shop back to revision 1a
 ";
-    assert_eq!(invoke(&peer, "rollback shop --to 1a"), (0, String::new(), printed.into()));
+    let (code, out, err) = invoke(&peer, "rollback shop --to 1a");
+    let (before_id, id) = err.rsplit_once("change ").unwrap();
+    assert_eq!((code, out.as_str(), before_id, id.trim().len()), (0, "", printed, 32));
 }
 
 /// Writing the whole spec would overwrite concurrent changes.
@@ -402,6 +409,8 @@ fn restart_ignores_the_rollouts_of_other_services() {
             let services = json!({ "web": service, "db": service });
             response.json(json!({ "app": "shop", "generation": 1, "spec": { "services": services } }));
         }
+        "/v1/apps/shop/history" => response.json(empty_history()),
+        path if path.starts_with("/v1/changes/") => unknown_route(response),
         _ => response.refuse(504, "timed_out", "it has not come to that yet"),
     });
     let (code, _, err) = invoke(&peer, "restart --timeout 300ms shop.web");

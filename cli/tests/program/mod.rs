@@ -30,6 +30,11 @@ pub fn peer(handle: impl Fn(&Request, Responder) + Send + Sync + 'static) -> (te
     (dir, peer)
 }
 
+/// Answers as a peer that is too old to have the route.
+pub fn unknown_route(mut response: Responder) {
+    response.whole(404, &json!({ "code": "not_found", "message": "no such route", "where": "path" }));
+}
+
 pub fn row(state: &str, more: Value) -> Value {
     let mut row = json!({
         "task": "job.run.1", "app": "job", "service": "run", "slot": "1", "machine": "m2", "state": state,
