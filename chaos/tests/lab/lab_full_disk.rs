@@ -38,8 +38,9 @@ fn a_full_disk_is_reported_and_timeouts_hold() {
     let text =
         format!("services:\n  web: {{image: host, command: forever, environment: {{{}}}}}\n", variables.join(", "));
     let file = app_file(&lab, "shop", &text);
-    let deploy =
-        |app: &str| machine.cli(&["deploy", "--app", app, "-f", &file.to_string_lossy(), "--timeout", "2s"]).unwrap();
+    let deploy = |app: &str| {
+        machine.cli(&["deploy", "--detach", "--app", app, "-f", &file.to_string_lossy(), "--timeout", "2s"]).unwrap()
+    };
     // The write-ahead log is preallocated, so it may still have room for some changes.
     let mut deploys = (0..100).map(|number| format!("shop{number}")).map(|app| (deploy(&app), app));
     let (late, app) = deploys.find(|(output, _)| output.code != 0).expect("the log fills up");
