@@ -113,3 +113,37 @@ fn failed_jobs_are_reported_once_and_at_once() {
     let series = r#"rialto_schedule_last_run_failed{namespace="default",app="nightly",service="main"}"#;
     assert_eq!(machine.metrics().unwrap().get(series), Some(&1.0));
 }
+
+/// The ID that a command has printed.
+fn change_of(output: &Output) -> &str {
+    output.stderr.lines().find_map(|line| line.strip_prefix("change ")).unwrap()
+}
+
+#[test]
+fn a_deploy_exits_by_its_result_and_any_peer_has_that_result() {
+    let Some(lab) = cluster_of(2, 2) else { return };
+    let other = lab.machine(1);
+    let web = |script: &str, on_failure: &str| {
+        let update = format!("{{order: start-first, monitor: 2s, failure_action: {on_failure}}}");
+        let keys = format!("command: [sh, -c, '{script}'], stop_grace_period: 0s, deploy: {{update_config: {update}}}");
+        format!("services: {{web: {{image: host, {keys}}}}}")
+    };
+    let good = run(&lab, "shop", &web("exec sleep 3600", "rollback"), &["deploy", "--detach"]);
+    expect(&other.cli(&["wait", "--change", change_of(&good)]).unwrap(), 0, "shop is running after");
+
+    let undone = run(&lab, "shop", &web("exit 3", "rollback"), &["deploy"]);
+    expect(&undone, 1, "was rolled back");
+    expect(&other.cli(&["wait", "--change", change_of(&undone)]).unwrap(), 1, "was rolled back");
+    wait_for_output("the result", other, &["history", "shop"], |output| output.stdout.contains("rolled back"));
+
+    // No machine has this label, so the deploy stays open until the next one replaces it.
+    let stuck = format!("services: {{web: {{{IDLE}, deploy: {{placement: {{constraints: [node.labels.a == b]}}}}}}}}");
+    let overtaken = run(&lab, "shop", &stuck, &["deploy", "--detach"]);
+    let last_good = run(&lab, "shop", &web("exec sleep 3601", "pause"), &["deploy"]).ok().unwrap();
+    expect(&lab.machine(0).cli(&["wait", "--change", change_of(&overtaken)]).unwrap(), 1, "was superseded");
+
+    let failed = run(&lab, "shop", &web("echo no database; sleep 1; exit 3", "pause"), &["deploy"]);
+    expect(&failed, 1, "  | no database");
+    expect(&failed, 1, "serving now: web has ");
+    expect(&failed, 1, &format!("`rialto rollback shop --revision {}`", &change_of(&last_good)[22..]));
+}
