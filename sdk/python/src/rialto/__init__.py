@@ -1,11 +1,13 @@
 """The Python SDK for Rialto. Start with `connect`; docs/programs/python.md in the repository is the manual."""
 
 from .apps import App, Endpoint
+from .changes import Change, ChangeResult
 from .cluster import Cluster, connect
 from .errors import (
     ApiError,
     BrokenPool,
     Busy,
+    ChangeFailed,
     ConfigError,
     Conflict,
     Denied,
@@ -35,6 +37,9 @@ __all__ = [
     "App",
     "BrokenPool",
     "Busy",
+    "Change",
+    "ChangeFailed",
+    "ChangeResult",
     "Cluster",
     "ConfigError",
     "Conflict",

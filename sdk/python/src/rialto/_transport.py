@@ -179,17 +179,29 @@ class Transport:
         """Returns a connection that has switched to another protocol."""
         return self._send(request, is_stream=True)[0]
 
-    def wait(self, path: str, timeout: float | None, what: str, why: Callable[[], str | None], **query: object) -> Json:
+    def wait(
+        self,
+        path: str,
+        timeout: float | None,
+        what: str,
+        why: Callable[[], str | None],
+        holds: Callable[[Json], bool] = lambda _: True,
+        /,
+        **query: object,
+    ) -> Json:
         """Repeats a request that waits for a condition until the condition holds.
 
-        Between requests, it logs the obstacle that `why` returns, if there is one.
+        `holds` judges the responses of a route that also answers without it. Between requests, this logs the obstacle
+        that `why` returns, if there is one.
         """
         deadline, longest = Deadline(timeout), _FIRST_POLL_SECONDS
         while True:
             seconds, longest = min(deadline.left(), longest), _POLL_SECONDS
             query["timeout_ms"] = math.ceil(seconds * 1000)
             try:
-                return self.call(Request("GET", path, query, response_seconds=seconds + _RESPONSE_SECONDS))
+                response = self.call(Request("GET", path, query, response_seconds=seconds + _RESPONSE_SECONDS))
+                if holds(response):
+                    return response
             except errors.ApiError as error:
                 if error.code != "timed_out":
                     raise

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from . import _records
-from ._transport import Request, Transport, path
+from . import _records, errors
+from ._transport import Deadline, Request, Transport, path
+from .changes import Change, ChangeResult, require_success, wait_for_result
 from .logs import Output, read_output, read_text
 from .tasks import TaskStatus, describe, new_change
 
@@ -41,11 +42,17 @@ def discover(transport: Transport, name: str) -> list[Endpoint]:
 
 
 class App:
-    """A deployed app. Its changes return once the cluster has stored them; `wait` waits for their effect."""
+    """A deployed app. Its changes return once the cluster has stored them; `wait` waits for their effect.
+
+    `change` is the change from the latest call on this handle, or `None` if that call has changed nothing.
+    """
 
     def __init__(self, transport: Transport, name: str) -> None:
         self._transport = transport
         self.name = name
+        self.change: Change | None = None
+        # Whether `wait` has yet to report the result of the latest call.
+        self._is_unreported = False
 
     def __repr__(self) -> str:
         return f"<App {self.name}>"
@@ -65,7 +72,11 @@ class App:
         service: str | None = None,
         timeout: float | None = None,
     ) -> list[TaskStatus]:
-        """Waits until the latest revision runs and is healthy, or until the jobs have finished. Returns the tasks."""
+        """Waits until the latest revision runs and is healthy, or until the jobs have finished. Returns the tasks.
+
+        After a change through this handle, it raises `ChangeFailed` unless that change succeeds. A wait for `finished`
+        still returns the tasks of a job that has failed.
+        """
 
         def why() -> str | None:
             tasks = list_tasks(self._transport, f"{self.name}.{service or ''}")
@@ -75,7 +86,15 @@ class App:
             return next((describe(task) for task in late if task.exit_code != 0 and task.state != "stopped"), None)
 
         target, what = path("apps", self.name, "wait"), f"{self.name} to be {until}"
-        response = self._transport.wait(target, timeout, what, why, until=until, service=service)
+        deadline = Deadline(timeout)
+        if self._is_unreported:
+            result = self._wait_for_result(service, timeout, what, why)
+            self._is_unreported = service is not None
+            if result and not (until == "finished" and result.state == "failed"):
+                require_success(result)
+
+        left = None if timeout is None else round(deadline.left(), 3)
+        response = self._transport.wait(target, left, what, why, until=until, service=service)
         return [_records.parse(TaskStatus, row) for row in response["tasks"]]
 
     def scale(self, replicas: int, service: str | None = None) -> None:
@@ -89,13 +108,14 @@ class App:
     def stop(self, service: str | None = None) -> None:
         """Stops the tasks of one service, or of all. The app stays deployed."""
         self._command("stop", service)
+        self._is_unreported = False
 
     def start(self, service: str | None = None) -> None:
         """Undoes a stop: one service, or each, gets the replicas that it had before."""
         self._command("start", service)
 
     def history(self) -> list[dict[str, Any]]:
-        """Returns the revisions, oldest first."""
+        """Returns the revisions, oldest first, each with its `result` if it has one."""
         return list(self._transport.get(path("apps", self.name, "history"))["revisions"])
 
     def rollback(self, revision: str) -> None:
@@ -114,9 +134,49 @@ class App:
         """Yields the output of all tasks, including later ones."""
         return read_output(self._transport, self.name, follow=True)
 
+    def _wait_for_result(
+        self, service: str | None, timeout: float | None, what: str, why: Callable[[], str | None]
+    ) -> ChangeResult | None:
+        """Returns the settled result of the latest call, for one service or all. An older peer has none."""
+
+        def obstacle() -> str | None:
+            self._require_placeable(service)
+            return why()
+
+        self._require_placeable(service)
+        try:
+            if self.change and service is None:
+                return wait_for_result(self._transport, path("changes", self.change.id), timeout, what, obstacle)
+            target = path("apps", self.name, "result")
+            present = wait_for_result(self._transport, target, timeout, what, obstacle, services=service)
+            own = self.change.result() if self.change else present
+        except errors.NotFound as error:
+            if error.where == "path":
+                return None
+            raise
+
+        # The present definition may no longer be that of the change.
+        is_replaced = own.state in ("rolled_back", "superseded", "cancelled") and own.service in (None, service)
+        return own if is_replaced else present
+
+    def _require_placeable(self, service: str | None) -> None:
+        """Raises the peer's error if no known machine could ever run the tasks. Such a change stays open."""
+        try:
+            self._transport.get(path("apps", self.name, "wait"), until="running", service=service, timeout_ms=0)
+        except errors.ApiError as error:
+            if error.code == "unplaceable":
+                raise
+
+    def _accept(self, change: str, response: Mapping[str, Any]) -> None:
+        self.change = Change(self._transport, change) if response["changed"] else None
+        self._is_unreported = True
+
     def _command(self, action: str, service: str | None) -> None:
-        query = {"change": new_change(), "service": service}
-        self._transport.call(Request("POST", path("apps", self.name, action), query))
+        change = new_change()
+        query = {"change": change, "service": service}
+        self._accept(change, self._transport.call(Request("POST", path("apps", self.name, action), query)))
 
     def _change(self, action: str, **fields: object) -> None:
-        self._transport.call(Request("POST", path("apps", self.name, action), body={"change": new_change(), **fields}))
+        change = new_change()
+        body = {"change": change, **fields}
+        self._accept(change, self._transport.call(Request("POST", path("apps", self.name, action), body=body)))

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from . import _peers, errors, specs
 from ._transport import Request, Transport, path
 from .apps import App, Endpoint, discover, list_tasks
+from .changes import Change
 from .executor import Executor, Settings
 from .framework import Framework, FrameworkState, read_state
 from .locks import Election, Lock
@@ -94,9 +95,16 @@ class Cluster:
 
     def deploy(self, name: str, services: Mapping[str, Mapping[str, Any]]) -> App:
         """Creates or updates an app. Build each service with `rialto.service`. Services left out are removed."""
-        body = {"change": new_change(), "spec": {"services": services}}
-        self._transport.call(Request("PUT", path("apps", name), body=body, response_seconds=_DEPLOY_SECONDS))
-        return self.app(name)
+        change = new_change()
+        body = {"change": change, "spec": {"services": services}}
+        response = self._transport.call(Request("PUT", path("apps", name), body=body, response_seconds=_DEPLOY_SECONDS))
+        app = self.app(name)
+        app._accept(change, response)
+        return app
+
+    def change(self, id: str) -> Change:
+        """Returns the handle for a change, which any client may have made at any peer."""
+        return Change(self._transport, id)
 
     def app(self, name: str) -> App:
         """Returns the handle for an app."""

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from concurrent.futures import BrokenExecutor
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from .changes import ChangeResult
 
 
 class RialtoError(Exception):
@@ -52,6 +55,17 @@ class Conflict(ApiError):
 
 class StaleEpoch(Conflict):
     """Another process has taken the framework over."""
+
+
+class ChangeFailed(RialtoError):
+    """A change has ended without success, or its rollout is paused. `result` has the details."""
+
+    def __init__(self, message: str, result: ChangeResult) -> None:
+        super().__init__(message, result)
+        self.message, self.result = message, result
+
+    def __str__(self) -> str:
+        return self.message
 
 
 class TaskFailed(RialtoError):

@@ -1,0 +1,55 @@
+"""How waits use the results of changes. A scripted peer stands in for the cluster."""
+
+import pytest
+
+import rialto
+from rialto._transport import Transport
+
+
+class ScriptedPeer(Transport):
+    """Its app always runs. It answers the requests for a result in turn, and lacks those routes without any."""
+
+    def __init__(self, *results):
+        super().__init__(None, None, 1)
+        self.results = list(results)
+
+    def call(self, request):
+        if request.method != "GET":
+            return {"changed": True}
+        if not request.path.startswith("/v1/changes/") and not request.path.endswith("/result"):
+            return {"tasks": []}
+        if not self.results:
+            raise rialto.NotFound("not_found", "no such route", "path")
+        return {"app": "shop", "kind": "deploy", **self.results.pop(0)}
+
+
+def deploy(*results):
+    return rialto.Cluster(ScriptedPeer(*results)).deploy("shop", {})
+
+
+@pytest.mark.parametrize("state", ["failed", "rolled_back", "superseded", "cancelled", "of_a_later_version"])
+def test_running_tasks_do_not_hide_the_result(state):
+    app = deploy({"state": "open"}, {"state": state, "reason": "it crashed"})
+    with pytest.raises(rialto.ChangeFailed, match="it crashed") as raised:
+        app.wait()
+    assert raised.value.result.state == state
+
+
+def test_a_wait_for_one_service_notices_its_rollback():
+    app = deploy({"state": "succeeded"}, {"state": "rolled_back", "service": "web"})
+    with pytest.raises(rialto.ChangeFailed):
+        app.wait(service="web")
+
+
+def test_a_failed_job_has_finished():
+    assert deploy({"state": "failed"}).wait("finished") == []
+
+
+def test_an_older_peer_is_asked_only_for_its_tasks():
+    assert deploy().wait() == []
+
+
+def test_a_change_stops_waiting_when_it_needs_a_user():
+    assert deploy({"state": "open", "awaits_promotion": ["web"]}).change.wait().awaits_promotion == ["web"]
+    with pytest.raises(rialto.ChangeFailed, match="paused"):
+        deploy({"state": "open", "paused": ["web"]}).change.wait()
