@@ -54,7 +54,7 @@ function scale(app, service, { replicas = 0, mode, autoscale }) {
     confirm: "Scale",
     submit: async () => {
       await api.post(path`/v1/apps/${app}/scale`, { change, service, replicas: input.valueAsNumber });
-      return `Scaled ${app}.${service} to ${count(input.valueAsNumber, "replica")}`;
+      return `Scaling ${app}.${service} to ${count(input.valueAsNumber, "replica")}`;
     },
   });
 }

@@ -1,8 +1,9 @@
-// The revisions of an app: what each one changed, conflicts, and rolling back.
+// The revisions of an app: what each one changed, its result, conflicts, and rolling back.
 
 import { api, changeId, path } from "../core/api.js";
 import { formDialog } from "../core/dialog.js";
 import { h } from "../core/dom.js";
+import { sentence } from "../core/format.js";
 import { live, refresh } from "../core/live.js";
 import { href, navigate, setQuery } from "../core/router.js";
 import { can } from "../core/session.js";
@@ -16,6 +17,36 @@ import { hasChanges, planView } from "../workloads/plan.js";
 const PAGE_REVISIONS = 50;
 /** The IDs of the CLI begin with the time, so their ends tell them apart. */
 const short = (/** @type {Api.Revision} */ { revision }) => revision.slice(-8);
+
+/** @type {Record<string, [label: string, tone: import("../core/states.js").Tone]>} */
+const STATES = {
+  open: ["in progress", "info"],
+  succeeded: ["succeeded", "ok"],
+  failed: ["failed", "bad"],
+  rolled_back: ["rolled back", "bad"],
+  superseded: ["superseded", "muted"],
+  cancelled: ["cancelled", "muted"],
+};
+
+/** @param {Api.ChangeResult} result @returns {[label: string, tone: import("../core/states.js").Tone]} */
+function resultLabel({ state = "open", paused, awaits_promotion }) {
+  if (state === "open" && paused?.length) return ["paused", "warn"];
+  if (state === "open" && awaits_promotion?.length) return ["awaiting promotion", "warn"];
+  return STATES[state] ?? ["unknown", "muted"];
+}
+
+/** What became of a change, or what it waits for. @param {Api.ChangeResult} result */
+function resultNotice(result) {
+  const [label, tone] = resultLabel(result);
+  const details = [
+    result.reason,
+    result.replaced_by && `the change ${result.replaced_by.slice(-8)} has replaced it`,
+    result.running_jobs?.length && `these jobs had not ended by then: ${result.running_jobs.join(", ")}`,
+    ...(result.warnings ?? []),
+  ];
+  const lines = details.map((text) => (text ? h("p", null, sentence(text)) : null));
+  return notice(tone === "muted" ? "info" : tone, `Result: ${label}`, lines);
+}
 
 /** @param {HTMLElement} root @param {string} app @param {URLSearchParams} query @param {AbortSignal} signal */
 export function historyTab(root, app, query, signal) {
@@ -75,6 +106,7 @@ export function historyTab(root, app, query, signal) {
         null,
         `${new Date(revision.at).toLocaleString()} · ${revision.author} · accepted by ${revision.machine}`,
       ),
+      revision.result && resultNotice(revision.result),
       hasChanges(detail.changes)
         ? planView(detail.changes, { withEffects: false })
         : h("p", { class: "muted" }, "This revision changed no setting of a service."),
@@ -100,7 +132,7 @@ export function historyTab(root, app, query, signal) {
         h(
           "button",
           { type: "button", "aria-current": one === shown && "true", onclick },
-          h("span", null, one.summary),
+          h("span", null, one.summary, " ", one.result && badge(...resultLabel(one.result))),
           h("small", null, h("code", null, short(one)), ` · ${one.author} · `, time(one.at)),
         ),
       );

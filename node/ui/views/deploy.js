@@ -124,7 +124,8 @@ export async function deploy({ root, query, signal }) {
     done.remarks?.forEach((remark) => toast(new Error(remark)));
     draft.discard();
     if (!signal.aborted) navigate(href(path`/apps/${done.app}`));
-    return done.changed ? `Deployed ${done.app}; stored on ${count(done.copies, "peer")}` : `${done.app} is up to date`;
+    if (!done.changed) return `The definition of ${done.app} is up to date`;
+    return `Deploying ${done.app}; stored on ${count(done.copies, "peer")}. Its history shows the result.`;
   }
 
   function startOver() {
