@@ -196,7 +196,7 @@ fn on_loopback(lab: &mut Lab, times: &mut Times) -> Result<()> {
     let file = lab.folder().join("idle.yaml");
     std::fs::write(&file, text)?;
     times.add(
-        "deploy of three tasks, until all run",
+        "deploy of three tasks, until all have run for five seconds",
         show(lab.machine(1), &["deploy", "-f", &file.to_string_lossy()])?,
         None,
     );

@@ -48,6 +48,7 @@ mod probe;
 mod processes;
 mod provider;
 mod python;
+mod scene;
 mod sftp_server;
 mod surges;
 mod unit;

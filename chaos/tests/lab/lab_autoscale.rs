@@ -38,7 +38,7 @@ fn a_service_grows_under_load_and_shrinks_without_it() {
     let Some(mut lab) = cluster_of(2, 2) else { return };
     let (one, other) = (lab.machine(0), lab.machine(1));
     let file = app_file(&lab, "shop", APP).to_string_lossy().into_owned();
-    one.done(&["deploy", "--app", "shop", "-f", &file]).unwrap();
+    one.set_up(&["deploy", "--app", "shop", "-f", &file]).unwrap();
     other.ps_until("two tasks", RESIZE, |rows| exactly(rows, "shop", 2)).unwrap();
 
     one.done(&["namespace", "create", "idle", "--guaranteed", "cpus=0.5"]).unwrap();

@@ -69,7 +69,7 @@ fn a_backup_from_a_non_voter_is_restored_twice() {
     let (file, stale, volume) = (path("cluster.backup"), path("stale.backup"), path("data.tar"));
     fs::write(path("key.txt"), "hush-hush").unwrap();
     for (app, text) in [("store", STORE.to_string()), ("shop", shop(1)), ("shop", shop(2))] {
-        lab.machine(0).done(&["deploy", "--app", app, "-f", &app_file(&lab, app, &text).to_string_lossy()]).unwrap();
+        lab.machine(0).set_up(&["deploy", "--app", app, "-f", &app_file(&lab, app, &text).to_string_lossy()]).unwrap();
     }
     exec(lab.machine(0), "store.db.1", "echo rows > /srv/table");
     lab.machine(0).done(&["volume", "backup", "store/data", &volume]).unwrap();
@@ -132,7 +132,7 @@ fn a_backup_from_a_non_voter_is_restored_twice() {
     assert!(plan().contains("no changes"), "{}", plan());
     fs::write(lab.folder().join("key.txt"), "changed").unwrap();
     assert!(plan().contains("1 task restarts") && plan().contains("secrets.key"), "{}", plan());
-    machine.done(&["deploy", "--app", "shop", "-f", &shop]).unwrap();
+    machine.set_up(&["deploy", "--app", "shop", "-f", &shop]).unwrap();
     assert_eq!(exec(machine, "shop.web.1", "cat /run/secrets/key"), "changed");
     assert!(plan().contains("no changes"), "{}", plan());
 }

@@ -20,7 +20,7 @@ volumes: {data: {}}
 fn deploy_database(lab: &Lab, on: usize) {
     lab.machine(0).done(&["volume", "create", "shop/data", "--machine", lab.machine(on).name()]).unwrap();
     let file = app_file(lab, "shop", APP);
-    lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
+    lab.machine(0).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     wait_for_starts(lab, on, 1);
 }
 
@@ -78,7 +78,7 @@ fn a_clone_yields_to_the_original_and_joins_as_a_new_machine() {
         "web",
         "services:\n  web:\n    image: host\n    command: [sleep, '3600']\n    stop_grace_period: 1s\n",
     );
-    lab.machine(COPY).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "web"]).unwrap();
+    lab.machine(COPY).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "web"]).unwrap();
     lab.revive(ORIGINAL).unwrap();
     assert_copy_retires(&mut lab);
     wait_for_starts(&lab, ORIGINAL, 2);

@@ -132,7 +132,7 @@ fn rebalance_moves_tasks_off_a_full_machine() {
     let text = "services: {work: {image: host, command: sleep 600, deploy: {replicas: 4, \
                 resources: {reservations: {cpus: '0.4', memory: 16m}}}}}";
     let file = app_file(&lab, "crowd", text);
-    admin.done(&["deploy", "--app", "crowd", "-f", &file.to_string_lossy()]).unwrap();
+    admin.set_up(&["deploy", "--app", "crowd", "-f", &file.to_string_lossy()]).unwrap();
     for crowdless in ["m2", "m3"] {
         admin.done(&["machine", "undrain", crowdless]).unwrap();
     }

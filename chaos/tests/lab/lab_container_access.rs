@@ -113,7 +113,7 @@ volumes: {{data: {{}}}}
 "
         ),
     );
-    lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "busy"]).unwrap();
+    lab.machine(0).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "busy"]).unwrap();
     let stats = |at: usize| {
         let mut rows: Vec<StatsRow> = lab.machine(at).json(&["stats", "--no-stream", "busy"]).unwrap();
         rows.pop().unwrap()
@@ -147,7 +147,7 @@ const SPEAKERS: &str = "services:
 fn logs_from_several_machines_are_merged_by_time() {
     let Some(lab) = three() else { return };
     let file = app_file(&lab, "speakers", SPEAKERS);
-    lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "speakers"]).unwrap();
+    lab.machine(0).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "speakers"]).unwrap();
     // `wait` accepts the name of a global service.
     lab.machine(1).done(&["wait", "speakers.each"]).unwrap();
     let read = |more: &[&str]| -> Vec<String> {

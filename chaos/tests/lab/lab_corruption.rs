@@ -242,7 +242,7 @@ impl<'a> Victim<'a> {
 fn deploy(lab: &Lab, at: usize) {
     let name = lab.machine(at).name();
     let file = app_file(lab, name, &APP.replace("MACHINE", name));
-    lab.machine(at).done(&["deploy", "-f", file.to_str().unwrap(), "--app", name]).unwrap();
+    lab.machine(at).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", name]).unwrap();
 }
 
 /// The victims are the only machine of a cluster, then the founder of three, and then a machine that joined.

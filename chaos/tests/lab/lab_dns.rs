@@ -31,7 +31,7 @@ fn srv_reverse_and_foreign_queries_get_the_right_responses() {
     let text =
         "services:\n  web:\n    image: web\n    ports: [{name: http, target: 8080}]\n    deploy: {replicas: 2}\n";
     let file = app_file(&lab, "shop", text);
-    lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
+    lab.machine(1).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     let (rows, _) = lab.machine(0).ps_until("two", TIMEOUT, |rows| exactly(rows, "shop", 2)).unwrap();
     for machine in lab.machines() {
         machine.serves(WEB, 2, TIMEOUT).unwrap();
@@ -66,7 +66,7 @@ fn srv_reverse_and_foreign_queries_get_the_right_responses() {
     // The glibc and musl resolvers in a container resolve full and short names.
     let text = "services:\n  ask:\n    image: host\n    command: [sleep, '600']\n";
     let file = app_file(&lab, "asker", text);
-    lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "asker"]).unwrap();
+    lab.machine(0).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "asker"]).unwrap();
     lab.machine(2).ps_until("the asker", TIMEOUT, |rows| exactly(rows, "asker", 1)).unwrap();
     let service = lab.machine(2).dig(WEB, "A", &[]).unwrap().1;
     let with_musl = lab.folder().join("ask");
@@ -171,7 +171,7 @@ fn timed_dns_and_routing_follow_a_task_that_exits() {
     lab.import_web(0).unwrap();
     let file =
         app_file(&lab, "shop", "services:\n  web:\n    image: web\n    ports: ['8080']\n    deploy: {replicas: 3}\n");
-    lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
+    lab.machine(1).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     for machine in lab.machines() {
         machine.serves(WEB, REPLICAS, TIMEOUT).unwrap();
     }

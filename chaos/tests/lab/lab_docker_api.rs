@@ -45,7 +45,7 @@ fn private_run(machine: &Machine) -> String {
 
 fn deploy(lab: &Lab, text: &str) {
     let file = app_file(lab, "shop", text);
-    lab.machine(0).done(&["deploy", "--yes", "--app", "shop", "-f", file.to_str().unwrap()]).unwrap();
+    lab.machine(0).set_up(&["deploy", "--yes", "--app", "shop", "-f", file.to_str().unwrap()]).unwrap();
 }
 
 /// Sends a request from a task to its Docker socket, and returns the status and the body.

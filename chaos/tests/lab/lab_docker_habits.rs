@@ -74,7 +74,7 @@ fn docker_habits_work() {
     assert_eq!(terminal.code(), 7);
 
     let app = "services: {db: {image: host, command: [sleep, '600'], environment: {PASSWORD: hunter2}, scale: 2}}";
-    machine.done(&["deploy", "--app", "shop", "-f", app_file(&lab, "shop", app).to_str().unwrap()]).unwrap();
+    machine.set_up(&["deploy", "--app", "shop", "-f", app_file(&lab, "shop", app).to_str().unwrap()]).unwrap();
     let apps: Value = machine.json(&words("app ls")).unwrap();
     assert_eq!(apps, json!([{"app": "shop", "services": ["db"], "running": 2, "desired": 2, "single_run": false}]));
     let names = words("inspect shop shop.db shop.db.2 m2 notes");

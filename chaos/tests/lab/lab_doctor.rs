@@ -60,7 +60,7 @@ fn fix(machine: &Machine, text: &str) {
 }
 
 fn deploy_web(lab: &Lab) {
-    lab.machine(0).done(&["deploy", "--app", "shop", "-f", &app_file(lab, "shop", WEB).to_string_lossy()]).unwrap();
+    lab.machine(0).set_up(&["deploy", "--app", "shop", "-f", &app_file(lab, "shop", WEB).to_string_lossy()]).unwrap();
 }
 
 /// Fails with the links, tables, chains and listening sockets of probes. The machine must run no task.

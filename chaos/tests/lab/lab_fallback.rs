@@ -68,7 +68,7 @@ fn only_the_pairs_whose_direct_route_fails_use_vxlan() {
     nft(lab.machine(2), BLOCK_VXLAN);
     lab.found().unwrap();
     lab.import_web(0).unwrap();
-    lab.machine(0).done(&["deploy", "--app", "shop", "-f", &app_file(&lab, "shop", WEB).to_string_lossy()]).unwrap();
+    lab.machine(0).set_up(&["deploy", "--app", "shop", "-f", &app_file(&lab, "shop", WEB).to_string_lossy()]).unwrap();
     lab.machine(1).ps_until("three tasks", TIMEOUT, |rows| exactly(rows, "shop", 3)).unwrap();
 
     wait_for_paths(lab.machine(0), "m2 vxlan, m3 direct");

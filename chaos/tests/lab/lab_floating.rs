@@ -97,7 +97,7 @@ fn a_floating_address_outlives_its_machine() {
     let Some(mut lab) = cluster_of(3, 4) else { return };
     let address = floating(&lab).to_string();
     let file = app_file(&lab, "echo", &ECHO.replace("FLOATING", &address));
-    lab.machine(0).done(&["deploy", "--app", "echo", "-f", &file.to_string_lossy()]).unwrap();
+    lab.machine(0).set_up(&["deploy", "--app", "echo", "-f", &file.to_string_lossy()]).unwrap();
     lab.machine(0).ps_until("the tasks", TIMEOUT, |rows| exactly(rows, "echo", 3)).unwrap();
     let own = lab.machine(0).cli(&["address", "add", &lab.machine(1).address().to_string()]).unwrap();
     assert!(own.code == 4 && own.stderr.contains("an address of the machine m2"), "{own:?}");

@@ -136,7 +136,7 @@ fn connect(local: SocketAddr) -> std::io::Result<(TcpStream, String)> {
 fn a_forwarded_port_reaches_a_private_listener_and_outlasts_its_machine() {
     let Some(mut lab) = cluster_of(3, 3) else { return };
     let first = lab.machine(0);
-    first.done(&["deploy", "--app", "shop", "-f", &app_file(&lab, "shop", ECHO).to_string_lossy()]).unwrap();
+    first.set_up(&["deploy", "--app", "shop", "-f", &app_file(&lab, "shop", ECHO).to_string_lossy()]).unwrap();
     let token = |role: &str| {
         let created = first.done(&["token", "create", "--user", "ada", "--namespace", "default", "--role", role]);
         created.unwrap().stdout.trim().to_owned()

@@ -119,7 +119,7 @@ fn tasks_share_a_network_with_each_other_and_with_their_driver() {
     for (app, name) in [("ops", "driver"), ("shop", "other")] {
         let service = format!("image: host, command: [sh, -c, '{SERVE}'], stop_grace_period: 0s");
         let file = app_file(&lab, app, &format!("services:\n  {name}: {{{service}, x-rialto: {{api: deployer}}}}\n"));
-        machine.done(&["deploy", "--yes", "--app", app, "-f", file.to_str().unwrap()]).unwrap();
+        machine.set_up(&["deploy", "--yes", "--app", app, "-f", file.to_str().unwrap()]).unwrap();
     }
     let runs = |rows: &[TaskRow]| rows.iter().filter(|row| row.state == "running").count() == 2;
     let (rows, _) = machine.ps_until("the driver", TIMEOUT, runs).unwrap();

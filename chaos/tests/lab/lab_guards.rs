@@ -106,7 +106,7 @@ volumes: {media: {external: true}}
     first.done(&["secret", "set", "mail", file]).unwrap();
     first.done(&["volume", "create", "media"]).unwrap();
     for app in ["shop", "blog"] {
-        first.done(&["deploy", "-f", file, "--app", app]).unwrap();
+        first.set_up(&["deploy", "-f", file, "--app", app]).unwrap();
     }
     let rows = first.ps().unwrap();
     first.done(&["restart", live(&rows, "shop")[0].claim.as_deref().unwrap()]).unwrap();
@@ -143,7 +143,7 @@ services:
 volumes: {media: {}}
 ";
     let file = app_file(&lab, "removed", text);
-    lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
+    lab.machine(0).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     lab.machine_mut(1).kill_peer();
     let first = lab.machine(0);
     first.done(&["machine", "rm", "--force", "--yes", "m2"]).unwrap();

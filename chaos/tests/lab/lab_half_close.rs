@@ -53,7 +53,7 @@ fn a_late_response_passes_a_service_address_and_a_published_port() {
     }
     lab.found_with(2).unwrap();
     let (ingress, outside) = (lab.machine(0), lab.machine(2));
-    ingress.done(&["deploy", "--app", "shop", "-f", &app_file(&lab, "shop", SLOW).to_string_lossy()]).unwrap();
+    ingress.set_up(&["deploy", "--app", "shop", "-f", &app_file(&lab, "shop", SLOW).to_string_lossy()]).unwrap();
     let resolve = || match ingress.dig("slow.shop.rialto.internal", "A", &[]) {
         Ok((_, found)) if found.len() == 1 => Ok(found[0].parse::<Ipv4Addr>().unwrap()),
         other => Err(format!("{other:?}")),

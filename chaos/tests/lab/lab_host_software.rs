@@ -36,7 +36,7 @@ fn deploy(lab: &Lab, peers: usize, ports: &[u16]) {
     let ports: Vec<String> = ports.iter().map(|port| format!("'{port}:8080'")).collect();
     let text = SHOP.replace("PORTS", &ports.join(", ")).replace("CLIENTS", &peers.to_string());
     let file = app_file(lab, "shop", &text.replace("SERVER", lab.machine(peers - 1).name()));
-    lab.machine(0).done(&["deploy", "--app", "shop", "-f", &file.to_string_lossy()]).unwrap();
+    lab.machine(0).set_up(&["deploy", "--app", "shop", "-f", &file.to_string_lossy()]).unwrap();
 }
 
 /// Waits until a command succeeds in each of the first `clients` client tasks.

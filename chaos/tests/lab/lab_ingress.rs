@@ -49,7 +49,7 @@ fn echo_cluster(peers: usize, flags: &[&str]) -> Lab {
     }
     lab.found_with(peers).expect("a cluster");
     let file = app_file(&lab, "net", &ECHO.replace("FIRST_MACHINE", &lab.machine(0).address().to_string()));
-    lab.machine(0).done(&["deploy", "--app", "net", "-f", &file.to_string_lossy()]).unwrap();
+    lab.machine(0).set_up(&["deploy", "--app", "net", "-f", &file.to_string_lossy()]).unwrap();
     lab.machine(0).ps_until("the task", TIMEOUT, |rows| exactly(rows, "net", 1)).unwrap();
     lab
 }

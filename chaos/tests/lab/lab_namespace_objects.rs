@@ -197,7 +197,7 @@ fn namespaces_with_identical_names_see_only_their_own_objects() {
 
     // A deployer cannot enter a task with a higher role, or its volume.
     let file = app_file(&lab, "boss", &SHOP.replace("    secrets: [key]", "    x-rialto: {api: admin}"));
-    admin.done(&["deploy", "--app", "boss", "-f", &file.to_string_lossy()]).unwrap();
+    admin.set_up(&["deploy", "--app", "boss", "-f", &file.to_string_lossy()]).unwrap();
     for at in [0, 1] {
         for command in [
             "exec boss.db.1 -- true",

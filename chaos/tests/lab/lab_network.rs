@@ -28,7 +28,7 @@ services:
 
 fn deploy(lab: &Lab, at: usize, app: &str, text: &str) {
     let file = app_file(lab, app, text);
-    lab.machine(at).done(&["deploy", "--app", app, "-f", &file.to_string_lossy()]).unwrap();
+    lab.machine(at).set_up(&["deploy", "--app", app, "-f", &file.to_string_lossy()]).unwrap();
 }
 
 /// Waits until a task has received responses from all tasks of `web`.

@@ -164,7 +164,7 @@ fn a_site_that_answers_only_errors_is_a_finding_while_the_heartbeat_goes_on() {
     let web = "image: host, stop_grace_period: 0s, x-rialto: {routes: [{host: a.test, port: 8000}]}, command: [python3, -c, \
                \"import http.server as h; h.HTTPServer(('', 8000), h.BaseHTTPRequestHandler).serve_forever()\"]";
     let file = app_file(&lab, "shop", &format!("services: {{web: {{{web}}}}}"));
-    first.done(&["deploy", "--app", "shop", "-f", &file.to_string_lossy()]).unwrap();
+    first.set_up(&["deploy", "--app", "shop", "-f", &file.to_string_lossy()]).unwrap();
 
     let text = "the route a.test of shop.web answers with errors";
     let warns = || {

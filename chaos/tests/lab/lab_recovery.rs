@@ -80,7 +80,7 @@ secrets: {{keys: {{external: true}}}}"
     );
     let notes = format!("services: {{db: {{{service}, volumes: ['data:/srv']}}}}\nvolumes: {{data: {{}}}}");
     for (app, text) in [("book", book), ("notes", notes)] {
-        lab.machine(0).done(&["deploy", "--app", app, "-f", &app_file(lab, app, &text).to_string_lossy()]).unwrap();
+        lab.machine(0).set_up(&["deploy", "--app", app, "-f", &app_file(lab, app, &text).to_string_lossy()]).unwrap();
     }
     exec(lab.machine(0), "book.db.1", "echo hello > /srv/entries");
     slowly(lab.machine(0), PASSPHRASE, &["volume", "backup", "book/data", "--now"]).ok().unwrap();

@@ -101,7 +101,7 @@ fn tasks_wait_for_machines_that_were_shut_down() {
     let text =
         format!("services:\n  nap: {{image: host, command: sleep 3600, stop_grace_period: 1s, deploy: {deploy}}}\n");
     let file = app_file(&lab, "shop", &text);
-    lab.machine(0).done(&["deploy", "--app", "shop", "-f", &file.to_string_lossy()]).unwrap();
+    lab.machine(0).set_up(&["deploy", "--app", "shop", "-f", &file.to_string_lossy()]).unwrap();
     running(&lab, 2);
     for at in 0..3 {
         lab.machine(at).start_in_vain(&["--stop-tasks"], TIMEOUT).unwrap();

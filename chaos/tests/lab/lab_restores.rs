@@ -25,7 +25,7 @@ fn a_volume_is_restored_after_a_scale_down_and_after_the_loss_of_its_machine() {
     let Some(mut lab) = three() else { return };
     let file = app_file(&lab, "shop", APP);
     lab.machine(0).done(&["volume", "create", "shop/data"]).unwrap();
-    lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
+    lab.machine(0).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     let read = ["exec", "shop.db.1", "--", "sh", "-c", "cat /srv/log; tail -c 4 /srv/disk"];
     wait_for_output("the first start", lab.machine(1), &read, |output| output.stdout == "up\nend\n");
     let (good, bad) = (lab.folder().join("data.tar"), lab.folder().join("bad.tar"));

@@ -77,7 +77,7 @@ fn an_image_that_one_machine_has_runs_on_another() {
     let port = "{target: 8080, published: 18080, mode: host}";
     let text = format!("services:\n  each:\n    image: web\n    ports: [{port}]\n    deploy:\n      replicas: 3\n");
     let file = crate::app_file(&lab, "apart", &text);
-    lab.machine(2).done(&["deploy", "--app", "apart", "-f", &file.to_string_lossy()]).unwrap();
+    lab.machine(2).set_up(&["deploy", "--app", "apart", "-f", &file.to_string_lossy()]).unwrap();
     lab.machine(0).serves("each.apart.rialto.internal", 3, crate::TIMEOUT).unwrap();
     for machine in lab.machines() {
         let address = (machine.address(), 18080).into();

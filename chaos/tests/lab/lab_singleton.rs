@@ -106,7 +106,7 @@ fn strict(out: &Path) -> String {
 fn timed_a_strict_singleton_never_runs_twice() {
     let Some((mut lab, out)) = voting(4, &[]) else { return };
     let file = app_file(&lab, "shop", &strict(&out));
-    lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
+    lab.machine(1).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     let first = runs(&lab, &out, 1);
 
     // The daemon is paused for longer than the lease.
@@ -172,7 +172,7 @@ fn timed_a_strict_singleton_never_runs_twice() {
 fn only_an_administrator_can_take_the_lock_of_a_singleton() {
     let Some((lab, out)) = voting(4, &["--etcd", "127.0.0.1:2379"]) else { return };
     let file = app_file(&lab, "shop", &strict(&out));
-    lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
+    lab.machine(1).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     runs(&lab, &out, 1);
     let name = "_rialto/singleton/default/shop/db";
     let holder = || lab.machine(0).json::<LockQueue>(&["locks", "show", name]).unwrap().holder.unwrap();
@@ -228,7 +228,7 @@ fn a_scheduled_run_happens_exactly_once_and_tasks_reach_the_lock_group() {
         out.display()
     );
     let file = app_file(&lab, "nightly", &text);
-    lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "nightly"]).unwrap();
+    lab.machine(1).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "nightly"]).unwrap();
     some(&lab, &out, "runs", 2);
     // A task writes through the endpoint in its environment, and another client reads the value.
     let read = || {

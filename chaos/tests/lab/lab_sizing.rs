@@ -27,7 +27,7 @@ const APP: &str = "services:
 fn advice_follows_real_use_survives_a_restart_and_applies_as_a_patch() {
     let Some(mut lab) = cluster_of(2, 2) else { return };
     let file = app_file(&lab, "shop", APP).to_string_lossy().into_owned();
-    lab.machine(0).done(&["deploy", "--app", "shop", "-f", &file]).unwrap();
+    lab.machine(0).set_up(&["deploy", "--app", "shop", "-f", &file]).unwrap();
     assert!(lab.machine(0).done(&["advise", "nothing"]).is_err());
     let advised = |lab: &Lab, at: usize| {
         let mut advice: Advice = lab.machine(at).json(&["advise", "shop"]).map_err(|error| error.to_string())?;

@@ -114,7 +114,7 @@ fn a_terminal_reaches_tasks_on_other_machines() {
   reader: {image: host, command: [sh, -c, 'read line; echo got $$line; exit 5'], stdin_open: true, restart: 'no'}
 ";
     let file = app_file(&lab, "hands", text);
-    lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "hands"]).unwrap();
+    lab.machine(0).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "hands"]).unwrap();
     let (rows, _) = lab.machine(0).ps_until("both", TIMEOUT, |rows| live(rows, "hands").len() == 2).unwrap();
     let elsewhere = |service: &str| {
         let at = rows.iter().find(|row| row.service == service).and_then(|row| row.machine.as_deref());

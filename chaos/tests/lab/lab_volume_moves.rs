@@ -35,7 +35,7 @@ fn rialto(machine: &Machine, arguments: &[&str]) -> Output {
 /// Deploys the app. Returns the index of its machine, and those of the other two.
 fn deploy(lab: &Lab) -> [usize; 3] {
     let file = app_file(lab, "shop", APP);
-    lab.machine(0).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
+    lab.machine(0).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     let volume: VolumeRow = lab.machine(0).json(&["volume", "inspect", "shop/data"]).unwrap();
     let source = lab.index_of(&volume.machine).unwrap();
     expect_on(lab, source);

@@ -36,7 +36,7 @@ fn tasks_wait_for_their_volume_until_it_is_released() {
 volumes: {data: {}}
 ";
     let file = app_file(&lab, "shop", text);
-    lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
+    lab.machine(1).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     let volumes: Vec<VolumeRow> = lab.machine(2).json(&["volume", "ls"]).unwrap();
     let [volume] = &volumes[..] else { panic!("{volumes:?}") };
     assert_eq!((volume.name.as_str(), volume.state.as_str()), ("shop/data", "here"));
@@ -143,7 +143,7 @@ fn a_peer_survives_a_full_disk_with_remapped_users() {
     command: [sh, -c, 'cat /proc/sys/net/core/somaxconn /proc/self/uid_map; busybox httpd -p 80 && echo listens; exec sleep 3600']
 ";
     let file = app_file(&lab, "shop", text);
-    machine.done(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
+    machine.set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "shop"]).unwrap();
     for wanted in ["77", "300000", "listens"] {
         printed(&lab, 0, &["logs", "shop.web"], wanted);
     }
@@ -208,7 +208,7 @@ configs: {conf: {content: hello}}
     fs::write(&mail, format!("{SECRET}-mail")).unwrap();
     lab.machine(2).done(&["secret", "set", "mail", mail.to_str().unwrap()]).unwrap();
     let file = app_file(&lab, "hush", text);
-    lab.machine(1).done(&["deploy", "-f", file.to_str().unwrap(), "--app", "hush"]).unwrap();
+    lab.machine(1).set_up(&["deploy", "-f", file.to_str().unwrap(), "--app", "hush"]).unwrap();
     lab.machine(0).ps_until("three", TIMEOUT, |rows| exactly(rows, "hush", 3)).unwrap();
     let sum = SECRET.len() + SECRET.len() + "-mail".len();
     for slot in 1..=3 {

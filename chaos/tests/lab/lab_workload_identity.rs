@@ -38,7 +38,7 @@ fn a_task_calls_the_api_with_its_role_in_its_namespace() {
     lab.machine_mut(1).set_flags(&["--userns-remap", "300000:65536"]);
     lab.found().unwrap();
     let file = app_file(&lab, "ops", &APP.replace("CLI", program));
-    lab.machine(0).done(&["deploy", "--yes", "--app", "ops", "-f", file.to_str().unwrap()]).unwrap();
+    lab.machine(0).set_up(&["deploy", "--yes", "--app", "ops", "-f", file.to_str().unwrap()]).unwrap();
     lab.machine(0).done(&["namespace", "create", "shop", "--allow", "image=host"]).unwrap();
 
     for (machine, task) in [(lab.machine(0), "ops.agent.m1"), (lab.machine(1), "ops.agent.m2")] {

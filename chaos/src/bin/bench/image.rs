@@ -38,8 +38,7 @@ pub fn measure(results: &mut Results, mut lab: Lab, megabytes: usize) -> Result<
     let file = dir.join("compose.yaml");
     fs::write(&file, format!("services: {{web: {{image: '{image}', deploy: {{mode: global}}}}}}"))?;
     let deploy = |app: &str| -> Result<f64> {
-        let mut command = lab.machine(0).cli_command(&["deploy", "--app", app, "-f", &file.to_string_lossy()]);
-        let took = run_within(&mut command, LIMIT)?.ok()?.took;
+        let took = lab.machine(0).time_to_run(&["deploy", "--app", app, "-f", &file.to_string_lossy()], LIMIT)?;
         let running = lab.machine(0).ps()?.iter().filter(|row| row.app == app && row.state == "running").count();
         ensure!(running == PEERS, "{running} of {PEERS} tasks of {app} run");
         Ok(took.as_secs_f64())

@@ -70,7 +70,7 @@ fn a_public_a_cone_and_a_symmetric_site_form_one_private_cluster() {
     lab.import_web(1).unwrap();
     let deploy_data = |options: &str| {
         let file = app_file(&lab, "data", &DATA.replace("MARKER", MARKER).replace("OPTIONS", options));
-        first.done(&["deploy", "--yes", "--app", "data", "-f", &file.to_string_lossy()]).unwrap();
+        first.set_up(&["deploy", "--yes", "--app", "data", "-f", &file.to_string_lossy()]).unwrap();
     };
     let wait_for_data = |at: &Machine| {
         let count = ["exec", "data.db.1", "--", "sh", "-c", "wc -c </srv/data/text"];

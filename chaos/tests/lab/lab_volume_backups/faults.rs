@@ -19,7 +19,7 @@ volumes:
 
 fn deploy(lab: &Lab, to: &str, schedule: &str) {
     let file = app_file(lab, "shop", &APP.replace("OPTIONS", &format!("to: '{to}', schedule: '{schedule}'")));
-    lab.machine(0).done(&["deploy", "--app", "shop", "-f", file.to_str().unwrap()]).unwrap();
+    lab.machine(0).set_up(&["deploy", "--app", "shop", "-f", file.to_str().unwrap()]).unwrap();
 }
 
 fn set_dump(machine: &Machine, script: &str) {

@@ -66,7 +66,7 @@ fn removing_the_task_of_restic_ends_a_backup_whose_dump_hangs() {
     set_secret(&lab, "default", &format!("RESTIC_PASSWORD={PASSWORD}\n"));
     let dump = "dump: [sh, -c, 'echo rows; if mv /data/hang /data/first; then exec sleep 3600; fi'], secret:";
     let file = app_file(&lab, "shop", &APP.replace("secret:", dump).replace("TARGET", target.to_str().unwrap()));
-    machine.done(&["deploy", "--app", "shop", "-f", file.to_str().unwrap()]).unwrap();
+    machine.set_up(&["deploy", "--app", "shop", "-f", file.to_str().unwrap()]).unwrap();
     // After this one, the volume gets no backup by itself.
     back_up_until(machine, "default", "shop/data", |output| output.code == 0);
     machine.done(&["exec", "shop.db", "--", "touch", "/data/hang"]).unwrap();
