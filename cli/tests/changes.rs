@@ -46,7 +46,6 @@ fn peer_with(fields: Value) -> (tempfile::TempDir, Peer) {
 fn only_the_result_decides_the_exit_code() {
     for (fields, exit, text) in [
         (json!({ "state": "succeeded", "warnings": ["port 80 is closed"] }), 0, "warning: port 80 is closed"),
-        (json!({ "state": "succeeded" }), 0, "job is running after"),
         (json!({ "state": "open", "awaits_promotion": ["run"] }), 0, "`rialto rollout promote job.run`"),
         (json!({ "state": "open", "paused": ["run"] }), 1, "job.run is paused"),
         (json!({ "state": "rolled_back", "reason": "it crashed" }), 1, "was rolled back: it crashed"),

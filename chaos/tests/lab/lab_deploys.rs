@@ -129,7 +129,8 @@ fn a_deploy_exits_by_its_result_and_any_peer_has_that_result() {
         format!("services: {{web: {{image: host, {keys}}}}}")
     };
     let good = run(&lab, "shop", &web("exec sleep 3600", "rollback"), &["deploy", "--detach"]);
-    expect(&other.cli(&["wait", "--change", change_of(&good)]).unwrap(), 0, "shop is running after");
+    let result: Value = other.json(&["wait", "--change", change_of(&good)]).unwrap();
+    assert_eq!((result["state"].as_str(), result["recorded"].as_bool()), (Some("succeeded"), Some(true)));
 
     let undone = run(&lab, "shop", &web("exit 3", "rollback"), &["deploy"]);
     expect(&undone, 1, "was rolled back");

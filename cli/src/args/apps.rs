@@ -195,7 +195,7 @@ Examples:
   rialto wait shop.web                       # the same for one service
   rialto wait shop.web.1 --until finished    # until one task has finished
   rialto wait job --timeout 1h               # until an app of batch services has finished
-  rialto wait shop --change 5f3a09c2d1       # until a change from `rialto history` has its result
+  rialto wait shop --change 5f3a09c2d1       # until a change has its result
 
 The exit code is 6 on timeout. It is 1 if a finished task failed, if the named task failed instead
 of running, or if a service depends on a job that has failed. With --change, the exit code is that
@@ -204,7 +204,7 @@ pub struct Wait {
     /// App, service or task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]", required_unless_present = "change")]
     pub name: Option<String>,
-    /// Wait for the result of this change. With the app's name, the ID's last digits are enough.
+    /// Wait for the result of this change; with APP, the ID's last digits are enough.
     #[arg(long, value_name = "ID", conflicts_with = "until")]
     pub change: Option<String>,
     /// State to wait for [default: finished for batch services, otherwise running].

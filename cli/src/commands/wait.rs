@@ -85,6 +85,9 @@ async fn for_change(
     id: &str,
     deadline: &Deadline,
 ) -> Result<(), Failure> {
+    if id.is_empty() {
+        return Err(Failure::usage("--change needs the ID of a change"));
+    }
     let app = name.map(|name| Name::of(name).app);
     let id = match app {
         Some(app) => full_id(client, app, id).await?,
@@ -109,6 +112,14 @@ async fn for_change(
     };
     if let Some(app) = app.filter(|app| first.app.as_deref() != Some(*app)) {
         return Err(Failure::new(Exit::NotFound, format!("{app} has no change {id}")));
+    }
+
+    // What runs now may have nothing to do with a change that has succeeded earlier.
+    if first.state == ChangeState::Succeeded {
+        first.warnings.iter().for_each(|warning| report(format!("warning: {}", one_line(warning))));
+        let object = first.app.as_deref().or(first.machine.as_deref()).unwrap_or_default();
+        report(one_line(&format!("the {} of {object} has succeeded", first.kind)));
+        return out.data(&first, String::new);
     }
 
     let names = Vec::from_iter(first.app);

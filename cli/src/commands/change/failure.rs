@@ -1,6 +1,5 @@
 //! Words a change that has not succeeded: its cause, the failing task's last lines, what serves, and the way back.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base64::Engine;
@@ -49,10 +48,6 @@ pub async fn explain(
         report(format!("serving now: {serving}"));
     }
 
-    let mut message = headline(awaited, result);
-    if result.state == ChangeState::Failed {
-        message += &other_failed_starts(awaited, rows, result);
-    }
     let is_blamed = |row: &&TaskRow| row.claim.is_some() && row.claim == result.claim;
     let has_exited_well =
         rows.iter().find(is_blamed).is_some_and(|row| row.state == "exited" && row.exit_code == Some(0));
@@ -60,7 +55,7 @@ pub async fn explain(
     if has_exited_well {
         hint = format!("{RESTARTED_AFTER_SUCCESS}; {hint}");
     }
-    Failure::new(Exit::Failed, message).hint(hint)
+    Failure::new(Exit::Failed, headline(awaited, result)).hint(hint)
 }
 
 pub fn paused(awaited: &Awaited<'_>, result: &ChangeResult) -> Failure {
@@ -108,23 +103,12 @@ fn headline(awaited: &Awaited<'_>, result: &ChangeResult) -> String {
         ChangeState::Cancelled => format!("{change} was cancelled{by}"),
         _ => format!("{change} has a result that this version of rialto does not know"),
     };
-    one_line(&match &result.reason {
-        Some(reason) => format!("{end}: {reason}"),
-        None => end,
-    })
-}
 
-/// Describes the other services that have no running task and could not start one, as a missing image causes.
-fn other_failed_starts(awaited: &Awaited<'_>, rows: &[TaskRow], result: &ChangeResult) -> String {
-    let is_blamed = |row: &TaskRow| result.service.as_ref() == Some(&row.service);
-    let is_covered = |row: &&TaskRow| is_blamed(row) || (row.state == "running" && !row.outdated);
-    let mut covered: BTreeSet<&String> = rows.iter().filter(is_covered).map(|row| &row.service).collect();
-    let failed = rows.iter().filter(|row| row.state == "failed" && !awaited.before.is_old_failure(row));
-    let failed = failed.filter_map(|row| Some((row, row.reason.as_ref()?)));
-    let first = failed.filter(|(row, _)| covered.insert(&row.service));
+    // A reason has a line for each service that has failed.
     let lines: Vec<String> =
-        first.map(|(row, reason)| format!("\n  {} has failed too: {}", row.task, one_line(reason))).collect();
-    lines.concat()
+        result.reason.iter().flat_map(|reason| reason.lines()).map(|line| one_line(line.trim())).collect();
+    let end = one_line(&end);
+    if lines.is_empty() { end } else { format!("{end}: {}", lines.join("\n  ")) }
 }
 
 fn next_step(awaited: &Awaited<'_>, result: &ChangeResult, spec: Option<&AppSpec>) -> String {
@@ -199,7 +183,6 @@ fn last_lines(output: &[u8]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Before;
     use super::*;
 
     #[test]
@@ -208,23 +191,5 @@ mod tests {
         let lines = last_lines(output.as_bytes());
         assert_eq!((lines.len(), lines[8].as_str(), lines[9].len()), (10, " [2Jwiped", LINE_CHARS_MAX));
         assert!(last_lines(b"\n").is_empty());
-    }
-
-    #[test]
-    fn a_failure_names_every_service_that_cannot_start() {
-        let row = |service: &str, state: &str| -> TaskRow {
-            let row = serde_json::json!({
-                "task": format!("shop.{service}.1"), "app": "shop", "service": service, "slot": "1", "state": state,
-                "ports": [], "attempt": 1, "reason": format!("no image {service}"),
-            });
-            serde_json::from_value(row).unwrap()
-        };
-        let mut rows = ["a", "a", "a", "b", "b", "c"].map(|service| row(service, "failed")).to_vec();
-        rows.push(row("c", "running"));
-        let mut result = ChangeResult::default();
-        result.service = Some("a".into());
-        let before = Before::default();
-        let awaited = Awaited { subject: Subject::Definition, names: &[], before: &before };
-        assert_eq!(other_failed_starts(&awaited, &rows, &result), "\n  shop.b.1 has failed too: no image b");
     }
 }

@@ -10,7 +10,6 @@ use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::change::ChangeKind;
 use tokio::time::Instant;
 
-use super::success::is_plain_job;
 use super::{Awaited, Subject, wait_running};
 use crate::commands::deploy::progress::is_up;
 use crate::commands::ps::state;
@@ -184,7 +183,8 @@ fn failed_task(awaited: &Awaited<'_>, spec: &AppSpec, rows: &[TaskRow]) -> Optio
     };
 
     // An earlier failure counts only if the unchanged definition has nothing but jobs.
-    let counts_earlier = awaited.subject == Subject::Definition && spec.services.values().all(is_plain_job);
+    let has_only_jobs = spec.services.values().all(|one| one.is_batch() && one.schedule.is_none());
+    let counts_earlier = awaited.subject == Subject::Definition && has_only_jobs;
     let is_failed = |row: &&TaskRow| rules.is_failed_job(row) && (counts_earlier || !before.had_ended(row));
     if let Some(row) = present(rows).into_values().find(is_failed) {
         return Some(blame(row, format!("the job {} has failed", row.task)));

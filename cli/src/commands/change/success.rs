@@ -19,14 +19,6 @@ pub fn report_success(awaited: &Awaited<'_>, result: &ChangeResult, display: &Di
         return report(format!("the change has succeeded after {seconds:.1} s"));
     };
 
-    let has_failed = |row: &&TaskRow| row.done && row.exit_code != Some(0) && awaited.before.had_ended(row);
-    let is_job =
-        |row: &&TaskRow| spec.services.get(&row.service).is_some_and(|one| is_plain_job(one) && one.replicas > 0);
-    let failed = present(rows).into_values().filter(has_failed).filter(is_job);
-    for job in failed.map(|row| qualified(&row.app, &row.service)).collect::<BTreeSet<_>>() {
-        report(format!("note: the job {job} is unchanged, so its unsuccessful earlier run is not repeated"));
-    }
-
     for whole in awaited.names {
         let mut part = spec.clone();
         part.services.retain(|service, _| Name::of(whole).means(service));
@@ -50,11 +42,6 @@ fn report_remarks(awaited: &Awaited<'_>, result: &ChangeResult) {
         let name = qualified(awaited.app(), job);
         report(format!("note: the job {name} still runs; wait for its end with `rialto wait {name}`"));
     }
-}
-
-/// Whether a service is a job without a schedule.
-pub fn is_plain_job(service: &ServiceSpec) -> bool {
-    service.is_batch() && service.schedule.is_none()
 }
 
 /// Describes services whose change has succeeded, as the predicate of a sentence.
