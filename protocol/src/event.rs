@@ -92,6 +92,8 @@ pub enum Input {
     InjectHoldBug(crate::base::injected_bug::HoldBug),
     #[doc(hidden)]
     InjectOutageBug(crate::base::injected_bug::OutageBug),
+    #[doc(hidden)]
+    InjectResultBug(crate::base::injected_bug::ResultBug),
     /// Makes a simulated peer confine the single runs that it accepts, whatever their rate and the cluster's size.
     #[doc(hidden)]
     ConfineRuns(Option<crate::base::injected_bug::ConfinementBug>),

@@ -116,6 +116,7 @@ impl From<Input> for Trigger {
             Input::IgnoreHostOwners => Trigger::IgnoreHostOwners,
             Input::InjectSleepBug(bug) => Trigger::InjectSleepBug(bug),
             Input::InjectHoldBug(bug) => Trigger::InjectHoldBug(bug),
+            Input::InjectResultBug(bug) => Trigger::InjectResultBug(bug),
             Input::InjectOutageBug(bug) => Trigger::InjectOutageBug(bug),
             Input::ConfineRuns(bug) => Trigger::ConfineRuns(bug),
             Input::InjectSummaryBug(bug) => Trigger::InjectSummaryBug(bug),

@@ -121,6 +121,8 @@ pub enum Trigger {
     InjectOutageBug(OutageBug),
     /// Injects a bug in the handling of resizing.
     InjectResizeBug(ResizeBug),
+    /// Injects a bug in the judge of changes.
+    InjectResultBug(crate::base::injected_bug::ResultBug),
     /// Injects a bug in the handling of sleeping services.
     InjectSleepBug(SleepBug),
     /// Injects a bug in the handling of spare tasks.

@@ -212,6 +212,18 @@ pub enum ResizeBug {
     StopWithoutRoom,
 }
 
+/// A bug in the judge of changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ResultBug {
+    /// A task counts as stable as soon as it is ready, and the rollout's monitoring period is not awaited.
+    SkipStability,
+    /// A change succeeds when the service's present revision runs, even if that has replaced the change's own.
+    IgnoreReplacement,
+    /// No change is judged, and none says what it waits for.
+    NeverJudge,
+}
+
 /// A bug in the keeper of a floating address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

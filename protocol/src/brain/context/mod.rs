@@ -57,6 +57,7 @@ pub(super) struct Context {
     pub(super) sleep_bug: Option<SleepBug>,
     pub(super) hold_bug: Option<crate::base::injected_bug::HoldBug>,
     pub(super) outage_bug: Option<crate::base::injected_bug::OutageBug>,
+    pub(super) result_bug: Option<crate::base::injected_bug::ResultBug>,
     pub(super) summary_bug: Option<crate::base::injected_bug::SummaryBug>,
     pub(super) resize_bug: Option<crate::base::injected_bug::ResizeBug>,
     /// The user whose request is being handled.
@@ -87,6 +88,7 @@ impl Context {
             sleep_bug: None,
             hold_bug: None,
             outage_bug: None,
+            result_bug: None,
             summary_bug: None,
             resize_bug: None,
             config,
