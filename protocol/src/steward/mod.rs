@@ -5,6 +5,7 @@
 //! - [`reconcile`]: plans one service. `slot` evaluates each of its slots, and `surplus` the other claims.
 //! - [`rollout`]: rolling updates and drains. `readiness` tells which replacements can start.
 //! - [`drain`]: the record of a machine's drains.
+//! - `judge`: the result of a deploy, a rollback, a restart or a scaling.
 //! - `failures` and `unhealthy`: tasks that keep failing or are unhealthy.
 //! - `autoscale`: the size of a service, from its CPU use. `resize`: the size of its tasks.
 //! - [`cron`] and [`mod@array`]: schedules and job arrays. `overlap`: requested runs of a schedule.
@@ -31,6 +32,7 @@ pub mod floating;
 mod gang;
 pub mod global;
 pub mod graph;
+pub(crate) mod judge;
 pub(crate) mod last_run;
 pub(crate) mod ordered;
 pub(crate) mod overlap;

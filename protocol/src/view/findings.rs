@@ -67,6 +67,7 @@ impl View<'_> {
                 all.extend(self.job_finding(document, name));
             }
         }
+        all.extend(self.conflict_findings(reach));
         all.extend(self.disk_limit_findings(reach));
         all.extend(self.snapshot_findings(reach));
         all.extend(self.certificate_findings(reach));

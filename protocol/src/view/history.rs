@@ -9,6 +9,7 @@ use crate::base::time::rfc3339;
 use crate::brain::edits;
 use crate::ledger::Document;
 use crate::ledger::change::{ClassifiedChange, change_id, origin};
+use crate::ledger::results::Fields;
 use crate::model::AppSpec;
 use crate::model::change::{ChangeClass, ChangeKind};
 use crate::view::View;
@@ -60,7 +61,7 @@ impl View<'_> {
         let last = self.brain.state().app_named(self.namespace, name).or_else(gone)?;
         let document = self.brain.documents().get(last)?;
         let (mut rows, mut is_lost) = (Vec::new(), false);
-        for (app, _) in generations.filter(|(app, _)| all || *app == last) {
+        for (app, changed) in generations.filter(|(app, _)| all || *app == last) {
             for (owner, key) in self.brain.index().changes_of(app) {
                 let Some(record) = self.brain.state().record(owner, key) else { continue };
                 let Some(stored) = record.value.as_deref().and_then(ClassifiedChange::decode) else { continue };
@@ -70,6 +71,12 @@ impl View<'_> {
                 if by_steward && !all && kind != ChangeKind::ServiceRollback && !is_step(kind) {
                     continue;
                 }
+                // A result appears with the change that it belongs to.
+                let is_note = |value: &[u8]| Fields::of(value).results.is_some();
+                if by_steward && record.value.as_deref().is_some_and(is_note) {
+                    continue;
+                }
+                let result = self.listed_result(changed, change_id(key));
                 let row = RevisionRow {
                     revision: change_id(key).to_string(),
                     at: rfc3339(record.stamp),
@@ -82,7 +89,7 @@ impl View<'_> {
                     app.generation,
                     Document::place(&change.bytes),
                     record.stamp,
-                    build!(TypedRevision { row, kind, by_steward }),
+                    build!(TypedRevision { row, kind, by_steward, result }),
                 ));
             }
         }

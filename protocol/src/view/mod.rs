@@ -68,6 +68,7 @@ mod recoveries;
 mod replicas;
 mod restarts;
 mod restores;
+mod results;
 mod retirement;
 mod rights;
 mod roles;
@@ -131,6 +132,7 @@ pub use pool_demand::Work;
 use reach::Reach;
 pub use recoveries::RecoveryTurn;
 pub use restores::{RestorePlan, VolumeUser};
+pub use results::{Definition, ResultWatch};
 pub use routes::{Availability, RouteBackend, RouteEntry};
 #[doc(hidden)]
 pub use screening::Screened;

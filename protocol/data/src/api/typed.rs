@@ -42,6 +42,9 @@ pub struct TypedRevision {
     pub kind: ChangeKind,
     /// Whether a steward made the change without a request from a user.
     pub by_steward: bool,
+    /// What became of the change. A pause has no result, and neither has a change that an older peer has handled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<super::ChangeResult>,
 }
 
 #[derive(Deserialize)]
@@ -52,15 +55,17 @@ struct ReceivedRevision {
     kind: Option<ChangeKind>,
     #[serde(default)]
     by_steward: bool,
+    #[serde(default)]
+    result: Option<super::ChangeResult>,
 }
 
 impl From<ReceivedRevision> for TypedRevision {
-    fn from(ReceivedRevision { row, kind, by_steward }: ReceivedRevision) -> Self {
+    fn from(ReceivedRevision { row, kind, by_steward, result }: ReceivedRevision) -> Self {
         let ChangeClass { kind, by_steward } = match kind {
             Some(kind) => ChangeClass { kind, by_steward },
             None => classify_legacy_change(&row.author, &row.summary),
         };
-        Self { row, kind, by_steward }
+        Self { row, kind, by_steward, result }
     }
 }
 

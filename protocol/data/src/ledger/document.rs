@@ -11,6 +11,7 @@
 //! `removed` remembers the services that were removed last, and `history` reads earlier specifications.
 //! `emptied` finds the changes that stopped services. `task_sizes` stores the sizes of tasks under `resources: auto`.
 //! `summary` stands in for a long history. Like `direct`, it continues from a `frontier`.
+//! `results` keeps the results of the changes.
 
 mod change_bytes;
 mod conflicts;
@@ -25,6 +26,7 @@ mod json;
 mod operations;
 mod outcomes;
 mod removed;
+mod results;
 mod sizes;
 mod summary;
 mod task_sizes;
@@ -158,6 +160,8 @@ pub struct Document {
     summary: Option<Box<Summary>>,
     /// Set only while the document is closed, and if its next change may be handled without loading it.
     tip: Option<Box<Tip>>,
+    /// `None` until a change has a result.
+    results: Option<Arc<super::results::ResultLog>>,
 }
 
 /// The reason why a change was rejected.
@@ -207,6 +211,7 @@ impl Document {
             open: None,
             summary: None,
             tip: None,
+            results: None,
         }
     }
 

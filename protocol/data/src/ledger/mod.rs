@@ -8,6 +8,7 @@
 //! - [`replica`] and [`owner`]: this peer's copy of the ledger, and its part for one owner.
 //! - [`sync`] and `digest`: the summaries that anti-entropy compares.
 //! - [`document`]: each app's desired state, a CRDT whose changes are records.
+//! - `results`: what each change asked for, and how it ended.
 //! - [`index`]: the records decoded and arranged for lookup.
 //! - [`purge`]: garbage collection of changes.
 //! - [`budget`]: limits on each owner's writes.
@@ -30,6 +31,8 @@ pub mod owner;
 pub mod purge;
 pub mod record;
 pub mod replica;
+#[doc(hidden)]
+pub mod results;
 pub mod store_op;
 pub mod sync;
 #[doc(hidden)]

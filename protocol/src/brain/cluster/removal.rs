@@ -15,6 +15,7 @@ use crate::effect::{Reply, RequestError};
 use crate::ledger::change::ClassifiedChange;
 use crate::ledger::index::{Admission, Departure};
 use crate::ledger::record::{Kind, Stored};
+use crate::ledger::results::Fields;
 use crate::membership::State;
 use crate::wire::PROTOCOL_POOL;
 
@@ -116,7 +117,7 @@ fn inherit(env: &mut Env, retention: &mut Retention, peer: &PeerId, last: u64) -
                 key.id = ChangeId(env.cx.draw16()).hex().into();
             }
             env.state.record_change(&change.value.app, env.cx.me(), key.clone());
-            env.cx.write(Kind::CHANGE, &key.id, Some(change.encode()), Urgency::Now);
+            env.cx.write(Kind::CHANGE, &key.id, Some(Fields::of(value).add_to(change.encode())), Urgency::Now);
         }
     }
     going

@@ -2,9 +2,11 @@
 //!
 //! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
 //! - `incarnation`: keeps a removed namespace's history from a later namespace of the same name.
+//! - `results`: adds to a change what it asks for, and records results.
 //! - `stops`: tells a stop from other changes of a replica count, and finds the count that a start restores.
 
 mod incarnation;
+mod results;
 mod secret_versions;
 mod stops;
 
@@ -17,12 +19,15 @@ use crate::brain::env::Env;
 use crate::ledger::change::ClassifiedChange;
 use crate::ledger::document::EditorId;
 use crate::ledger::record::{Kind, RecordKey};
+use crate::ledger::results::Fields;
 use crate::ledger::{ChangeValue, Edit};
 use crate::model::AppSpec;
 use crate::model::app::STEWARD;
 use crate::model::auto_resources::AppliedSize;
 use crate::model::change::{ChangeClass, ChangeKind};
 pub(crate) use incarnation::is_inherited;
+pub(super) use results::write_note;
+pub(crate) use results::{changed_targets, present_target, result_kind};
 pub(crate) use secret_versions::changed_secrets;
 pub(super) use secret_versions::with_changed_secrets;
 pub(super) use stops::stopped_services;
@@ -32,8 +37,10 @@ const DATA_NOTES_MAX: usize = 20;
 
 /// The command behind an edit, where the edit alone does not tell it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum Purpose<'a> {
     Plain,
+    /// A deploy of only these services.
+    Selected(&'a [String]),
     Stop,
     /// The edit changes only replica counts, even if it holds a whole spec.
     Start,
@@ -48,7 +55,11 @@ pub(super) fn edit_for(
     change: ChangeId,
     urgency: Urgency,
 ) -> bool {
-    write_edit(env, app, edit, Some(author), change, urgency)
+    let is_changed = write_edit(env, app, edit, Some(author), change, urgency);
+    if matches!(edit, (Edit::Spec(_) | Edit::Again(_), Purpose::Plain)) && !app.is_drawn() {
+        results::settle_conflicts(env, app);
+    }
+    is_changed
 }
 
 #[cfg(test)]
@@ -126,8 +137,13 @@ fn write_edit(
     let class = ChangeClass { kind, by_steward: user.is_none() };
     let key = RecordKey { kind: Kind::CHANGE, id: change.hex().into() };
     env.state.record_change(app, env.cx.me(), key.clone());
-    let value = with_secret_versions(env, app, edit, &revisions, ClassifiedChange { value, class }.encode());
-    let value = with_incarnation(env, app, stops::with_mark(value, purpose));
+    let classified = ClassifiedChange { value, class };
+    let value = with_secret_versions(env, app, edit, &revisions, classified.encode());
+    let mut value = with_incarnation(env, app, stops::with_mark(value, purpose));
+    if let Some(request) = results::request_of(env, &classified, &before, (edit, purpose)) {
+        value = Fields { request: Some(request), results: None }.add_to(value);
+        env.state.read_own_results(&classified.value, &key.id, &value);
+    }
     env.write_for_app(app, Kind::CHANGE, &key.id, value, urgency);
     env.announce_change(env.state.document_change(app.clone(), false));
     true

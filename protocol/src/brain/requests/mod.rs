@@ -79,6 +79,8 @@ struct Admitted {
     spec: AppSpec,
     /// One message for each feature that was removed for the sake of older peers.
     warnings: Vec<String>,
+    /// The services that the deploy is limited to, if any.
+    selected: Vec<String>,
 }
 
 /// A change that is being copied to other peers.
@@ -146,12 +148,13 @@ impl Requests {
         admitted: Admitted,
         is_rollback: bool,
     ) -> Result<(), RequestError> {
-        let Admitted { app, spec, warnings } = admitted;
+        let Admitted { app, spec, warnings, selected } = admitted;
         check_shipped(env, &app, &spec)?;
 
         let (edit, word) =
             if is_rollback { (Edit::Again(spec), "rolled back") } else { (Edit::Spec(spec), "deployed") };
-        self.change(env, origin, app.clone(), &edit, word)?;
+        let purpose = if selected.is_empty() { Purpose::Plain } else { Purpose::Selected(&selected) };
+        self.change_for(env, origin, app.clone(), (&edit, purpose), word)?;
 
         for warning in warnings {
             env.note_in(&app.namespace, "ignored", app.name.clone(), warning);
@@ -184,7 +187,7 @@ impl Requests {
         let spec = resources::with_addresses(env, &app, spec);
         replicas::check_addresses(&spec)?;
         let spec = resources::with_route_histories(env, &app, spec);
-        Ok(Admitted { app, spec, warnings })
+        Ok(Admitted { app, spec, warnings, selected: Vec::new() })
     }
 
     pub(super) fn scale(

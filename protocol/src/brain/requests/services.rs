@@ -96,6 +96,7 @@ impl Requests {
         let mut admitted = Self::admit(env, origin, name, spec)?;
         // The admission would also restart the others for a changed secret.
         admitted.spec.keep_others(services, deployed.as_deref());
+        admitted.selected = services.to_vec();
         self.store(env, origin, admitted, false)
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::State;
 use super::apply::app_of_change;
 use crate::base::ids::AppId;
+use crate::ledger::change::change_id;
 use crate::ledger::document::{DocumentError, EditorId, Emptied};
 use crate::ledger::record::{Edition, Kind, Stored};
 use crate::ledger::{ChangeValue, Document, Edit};
@@ -91,6 +92,13 @@ impl State {
         self.modify(app, |document| document.resize_tasks(editor, service, applied))
     }
 
+    /// Reads the results in the record `value` of a change that this peer has just made.
+    pub(in crate::brain) fn read_own_results(&mut self, change: &ChangeValue, id: &str, value: &[u8]) {
+        if let Some(document) = self.documents.get_mut(&change.app) {
+            Arc::make_mut(document).read_results(id, &change.bytes, value);
+        }
+    }
+
     /// See [`Document::emptied_services`].
     pub(in crate::brain) fn emptied_services(&mut self, app: &AppId) -> Vec<Emptied> {
         self.modify(app, Document::emptied_services)
@@ -106,6 +114,11 @@ impl State {
         let apply = |document: &mut Document| {
             let moved = document.apply(&change.bytes)?;
             stored.iter().for_each(|stored| document.refer_to(&stored.record));
+            if let Some(record) = stored.map(|stored| &stored.record)
+                && let Some(value) = record.value.as_deref()
+            {
+                document.read_results(change_id(&record.key), &change.bytes, value);
+            }
             Ok(moved)
         };
         let Some(stored) = stored.filter(|_| self.shared) else { return self.modify(&change.app, apply) };

@@ -28,6 +28,7 @@
 //! - `successors`: keeps the tasks of a renamed service until its port has a new one.
 //! - `migration`: moves a running task to another machine.
 //! - `status`: records outcomes and pending services in the ledger.
+//! - `results`: judges the open changes of an app, and records their ends.
 //! - `runs`: selects the finished single runs to remove, and postpones their outcomes under load.
 //! - `explain`: reports the reasons for placement decisions.
 //! - `timings`: the durations of auctions and of waits for placement.
@@ -56,6 +57,7 @@ mod quota;
 mod reconcile;
 mod replicas;
 mod resize;
+mod results;
 mod runs;
 mod service_state;
 mod sidecars;
@@ -106,6 +108,7 @@ pub(crate) use holds::NoHold;
 pub(super) use migration::relocate;
 pub(crate) use plan::{blocking_dependency, shown_slots};
 pub(crate) use resize::recommended_size;
+pub(crate) use results::{judge_change, recorded_end};
 pub(super) use service_state::{begin_schedule, service_for_rollback};
 pub(crate) use undersized::{reason_to_stay, undersized_tasks};
 pub(crate) use unhealthy::next_unhealthy;
@@ -199,6 +202,8 @@ struct StewardedApp {
     finished_ms: Option<u64>,
     /// Set while the outcome of a single run is not recorded, because the run is about to be evicted.
     postponed: Option<runs::Postponed>,
+    /// Set while the app has changes without a result.
+    open_changes: Option<Box<results::OpenChanges>>,
 }
 
 /// The tasks of one service that fit nowhere.

@@ -102,6 +102,7 @@ impl Steward {
         self.refresh_app_state(env, app, &spec);
         self.review_hold(env, app, &spec);
         self.write_stewardship(env, app, &spec);
+        self.judge_changes(env, app);
     }
 
     /// Plans each service of an app and carries the plan out.

@@ -50,6 +50,7 @@ kinds! {
     OUT_OF_MEMORY = "out_of_memory", Warning, None, "give it more memory";
     DISK_LIMIT = "disk_limit", Serious, None, "delete data, or raise the limit with `rialto namespace update`";
     ROLLOUT_FAILED = "rollout_failed", Serious, Some(10), "see `rialto rollout status`";
+    CHANGE_CONFLICT = "change_conflict", Warning, None, "deploy the app again";
     JOB_FAILED = "job_failed", Serious, Some(10), "see `rialto logs`";
     SOURCE_FAILED = "source_failed", Serious, Some(10), "see `rialto source ls`";
     PORT_CONFLICT = "port_conflict", Serious, None, "change one of the ports";

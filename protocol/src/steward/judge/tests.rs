@@ -1,0 +1,196 @@
+use std::sync::Arc;
+
+use super::*;
+use crate::base::ids::AppId;
+use crate::ledger::index::ClaimEntry;
+use crate::model::rollout::Phase;
+use crate::model::{AppSpec, Claim, ClaimState, Health, Restart, RolloutRequest};
+
+/// The time of the change. All clocks agree.
+const ASKED: u64 = 1_000_000;
+
+/// An app whose service `web` has just got a new revision.
+struct Scene {
+    document: Document,
+    request: Request,
+    claims: Slots,
+    none: Slots,
+    progress: Option<Progress>,
+    now_ms: u64,
+}
+
+impl Facts for Scene {
+    fn claims(&self, service: &str) -> &Slots {
+        if service == "web" { &self.claims } else { &self.none }
+    }
+
+    fn slots(&self, _: &str, spec: &ServiceSpec) -> Vec<String> {
+        graph::own_slots(spec)
+    }
+
+    fn progress(&self, _: &str) -> Option<Progress> {
+        self.progress.clone()
+    }
+
+    fn obstacle(&self, _: &str) -> Option<String> {
+        Some("no room".into())
+    }
+
+    fn state(&self, _: &PeerId) -> State {
+        State::Alive
+    }
+
+    fn clock(&self, _: &PeerId) -> u64 {
+        ASKED + self.now_ms
+    }
+
+    fn automatic_rollback(&self, _: u64) -> Option<String> {
+        Some("back".into())
+    }
+}
+
+impl Scene {
+    fn new(restart: Restart) -> Self {
+        let target = Target { revision: Some(2), replicas: 1, is_revised: true, is_scaled: false };
+        let targets = BTreeMap::from([("web".to_string(), target)]);
+        let request = Request { at: ASKED, kind: "deploy".into(), targets, ..Request::default() };
+
+        let web = ServiceSpec { replicas: 1, restart, ..ServiceSpec::default() };
+        let mut document = Document::new(AppId { namespace: "default".into(), name: "shop".into(), generation: 1 });
+        document.spec = Arc::new(AppSpec { services: BTreeMap::from([("web".to_string(), web)]), single_run: false });
+        document.revisions = Arc::new(BTreeMap::from([("web".to_string(), 2)]));
+        Self { document, request, claims: Slots::new(), none: Slots::new(), progress: None, now_ms: 0 }
+    }
+
+    /// Adds or replaces an attempt of the first slot.
+    fn set(&mut self, attempt: u8, revision: u64, state: ClaimState, exit_code: Option<i32>) -> &mut Claim {
+        let mut claim = Claim { id: ClaimId([attempt; 16]), revision, state, exit_code, ..Claim::default() };
+        claim.task.slot = "1".into();
+        claim.attempt = attempt.into();
+        claim.accepted_at = ASKED + self.now_ms;
+        claim.started_at = Some(claim.accepted_at);
+
+        let entries = self.claims.entry("1".into()).or_default();
+        entries.retain(|entry| entry.claim.id != claim.id);
+        entries.push(ClaimEntry { owner: PeerId([1; 32]), claim: Arc::new(claim), ended_ms: 0 });
+        Arc::make_mut(&mut entries.last_mut().unwrap().claim)
+    }
+
+    fn look(&mut self, now_ms: u64, timers: &mut Timers) -> Verdict {
+        self.now_ms = now_ms;
+        let wall = ASKED + now_ms;
+        let case = Case { now_ms, wall, document: &self.document, request: &self.request, task: None, bug: None };
+        judge(&case, &*self, timers)
+    }
+
+    fn waiting(&mut self, now_ms: u64, timers: &mut Timers) -> Waiting {
+        match self.look(now_ms, timers) {
+            Verdict::Open(waiting) => waiting,
+            Verdict::Ended(end) => panic!("{end:?}"),
+        }
+    }
+
+    fn end(&mut self, now_ms: u64, timers: &mut Timers) -> End {
+        match self.look(now_ms, timers) {
+            Verdict::Open(waiting) => panic!("{waiting:?}"),
+            Verdict::Ended(end) => end,
+        }
+    }
+}
+
+#[test]
+fn a_crash_within_the_monitoring_period_resets_stability() {
+    let (mut scene, timers) = (Scene::new(Restart::Always), &mut Timers::default());
+    scene.set(1, 2, ClaimState::Running, None);
+    assert_eq!(scene.waiting(0, timers).look_ms, Some(5_000));
+
+    scene.set(1, 2, ClaimState::Exited, Some(1));
+    scene.set(2, 2, ClaimState::Running, None);
+    scene.waiting(2_000, timers);
+    scene.waiting(6_999, timers);
+    assert_eq!(scene.end(7_000, timers).ending, Ending::Succeeded);
+}
+
+#[test]
+fn three_exits_since_the_change_fail_it() {
+    let (mut scene, timers) = (Scene::new(Restart::Always), &mut Timers::default());
+    scene.set(1, 2, ClaimState::Exited, Some(1)).accepted_at = ASKED - 60_000;
+    scene.set(2, 2, ClaimState::Exited, Some(1));
+    scene.set(3, 2, ClaimState::Exited, Some(1));
+    scene.waiting(0, timers);
+
+    scene.set(4, 2, ClaimState::Exited, Some(139));
+    let end = scene.end(1, timers);
+    assert_eq!(end.reason.unwrap(), "shop.web.1 keeps crashing: it ended 3 times; last state: exited (139, SIGSEGV)");
+    assert_eq!(end.claim, Some(ClaimId([4; 16]).hex()));
+}
+
+#[test]
+fn a_task_that_stays_unhealthy_fails_the_change() {
+    let (mut scene, timers) = (Scene::new(Restart::Always), &mut Timers::default());
+    scene.set(1, 2, ClaimState::Running, None).health = Health::Unhealthy;
+    let due_ms = scene.waiting(0, timers).look_ms.unwrap();
+    assert_eq!(scene.end(due_ms, timers).reason.unwrap(), "shop.web.1 is unhealthy");
+}
+
+#[test]
+fn waiting_for_room_is_named_and_ends_at_the_deadline() {
+    let (mut scene, timers) = (Scene::new(Restart::Always), &mut Timers::default());
+    let waiting = scene.waiting(0, timers);
+    assert_eq!(waiting.reason, "shop.web.1 has not started: no room");
+    assert_eq!(scene.end(waiting.look_ms.unwrap(), timers).ending, Ending::Failed);
+}
+
+#[test]
+fn the_tasks_of_a_later_revision_are_no_success() {
+    let (mut scene, timers) = (Scene::new(Restart::Always), &mut Timers::default());
+    scene.document.revisions = Arc::new(BTreeMap::from([("web".to_string(), 1)]));
+    scene.set(1, 1, ClaimState::Running, None);
+    assert_eq!(scene.end(60_000, timers).ending, Ending::Superseded);
+
+    scene.document.orders.insert("web".into(), RolloutRequest { revision: 1, word: RolloutCommand::Back });
+    let end = scene.end(60_000, timers);
+    assert_eq!((end.ending, end.replaced_by.as_deref()), (Ending::RolledBack, Some("back")));
+}
+
+#[test]
+fn success_waits_for_the_rollout_and_the_old_task() {
+    let (mut scene, timers) = (Scene::new(Restart::Always), &mut Timers::default());
+    scene.set(1, 1, ClaimState::Stopping, None);
+    scene.set(2, 2, ClaimState::Running, None);
+    scene.progress = Some(Progress { to: 2, phase: Phase::Going, ..Progress::default() });
+    scene.waiting(0, timers);
+    scene.waiting(9_000, timers);
+
+    scene.progress = None;
+    assert_eq!(scene.waiting(9_000, timers).reason, "the old task shop.web.1 has not stopped");
+    scene.set(1, 1, ClaimState::Stopped, None);
+    assert_eq!(scene.end(9_000, timers).ending, Ending::Succeeded);
+}
+
+#[test]
+fn canaries_await_promotion_once_they_are_stable() {
+    let (mut scene, timers) = (Scene::new(Restart::Always), &mut Timers::default());
+    scene.set(1, 2, ClaimState::Running, None);
+    scene.progress = Some(Progress { to: 2, phase: Phase::Canary, ..Progress::default() });
+    assert!(scene.waiting(0, timers).awaits_promotion.is_empty());
+    assert_eq!(scene.waiting(5_000, timers).awaits_promotion, ["web"]);
+}
+
+#[test]
+fn a_job_must_start_at_this_revision_and_an_awaited_one_must_succeed() {
+    let (mut scene, timers) = (Scene::new(Restart::No), &mut Timers::default());
+    scene.set(1, 1, ClaimState::Exited, Some(0));
+    scene.waiting(0, timers);
+    scene.set(2, 2, ClaimState::Running, None);
+    scene.waiting(0, timers);
+    assert_eq!(scene.end(1_000, timers).running_jobs, ["web"]);
+
+    let depends_on = [("web".to_string(), Condition::ServiceCompletedSuccessfully)].into();
+    let api = ServiceSpec { depends_on, ..ServiceSpec::default() };
+    Arc::make_mut(&mut scene.document.spec).services.insert("api".into(), api);
+    scene.waiting(3_600_000, timers);
+
+    scene.set(2, 2, ClaimState::Exited, Some(3));
+    assert_eq!(scene.end(3_600_000, timers).reason.unwrap(), "the job shop.web.1 has failed: exited (3)");
+}
