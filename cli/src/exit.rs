@@ -121,7 +121,7 @@ pub fn needing_upgrade(error: Error, message: &str, hint: &str) -> Failure {
 
 /// Whether the peer lacks the route. A missing object has the same code, but another place.
 pub fn is_unknown_route(error: &Error) -> bool {
-    matches!(error, Error::Refused(body) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path"))
+    error.is_unknown_route()
 }
 
 impl From<Error> for Failure {

@@ -8,6 +8,7 @@ mod frameworks;
 mod images;
 mod locks;
 mod log_search;
+mod results;
 mod rights;
 mod routes;
 mod secrets;

@@ -50,6 +50,11 @@ impl Error {
             _ => None,
         }
     }
+
+    /// Returns whether the peer is too old to have the route.
+    pub fn is_unknown_route(&self) -> bool {
+        matches!(self, Error::Refused(body) if body.code == ErrorCode::NotFound && body.place.as_deref() == Some("path"))
+    }
 }
 
 fn list_attempts(tried: &[Tried]) -> String {

@@ -6,6 +6,7 @@
 //! - `image_volumes` notes the anonymous volumes that images declare.
 //! - `rollouts` controls rolling updates, `runs` starts one-off runs, and `stops` stops and starts services.
 //! - `revisions` compares the revisions of an app, and `schedules` lists its next runs.
+//! - `results` waits for the result of a change.
 //! - `events` streams an app's events, and `explain` reports why its tasks are pending.
 
 pub mod admission;
@@ -16,6 +17,7 @@ pub mod followed_images;
 pub mod image_volumes;
 mod missing_images;
 pub mod resolve;
+pub mod results;
 pub mod revisions;
 pub mod rollouts;
 pub mod runs;

@@ -272,6 +272,12 @@ fn app_routes() -> Section {
              revision runs and passes its health check, if it has one. The status is 422 if the condition can \
              never be met. Its `where` is `depends_on` if the cause is a job that has failed.",
         ),
+        get("/v1/changes/{change}", VIEWER, apps::results::of_change).about(
+            "Wait for the [result](apps/results.md) of a change. `{change}` is its ID or a unique prefix. The state \
+             is `open` after the timeout, or if the change waits only for a user.",
+        ),
+        get("/v1/apps/{app}/result", VIEWER, apps::results::of_app)
+            .about("Judge an app's present definition like a change, or the restart of one task. Nothing is recorded."),
         get("/v1/apps/{app}/history", VIEWER, apps::history).about("List an app's revisions."),
         get("/v1/apps/{app}/history/{revision}", VIEWER, apps::revisions::one)
             .about("Compare a revision with the one before it and with the current one. `{revision}` is a full ID."),

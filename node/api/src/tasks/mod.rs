@@ -39,9 +39,9 @@ use progress::{Target, is_final, is_up, present};
 use watch::AppSnapshot;
 
 /// Default timeout of a wait.
-const WAIT_MS: u64 = 60_000;
+pub const WAIT_MS: u64 = 60_000;
 /// Maximum timeout of a wait.
-const WAIT_MS_MAX: u64 = 600_000;
+pub const WAIT_MS_MAX: u64 = 600_000;
 
 /// The condition that a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]

@@ -41,6 +41,7 @@ const EXPECTED: &str = "
     POST   /v1/apps/{app}/images              deployer
     POST   /v1/apps/{app}/restart             deployer
     POST   /v1/apps/{app}/restore             deployer
+    GET    /v1/apps/{app}/result              viewer
     POST   /v1/apps/{app}/rollback            deployer
     GET    /v1/apps/{app}/rollout             viewer
     POST   /v1/apps/{app}/rollout             deployer
@@ -68,6 +69,7 @@ const EXPECTED: &str = "
     POST   /v1/blobs/gc                       cluster  peer
     GET    /v1/blobs/{digest}                 cluster  peer
     POST   /v1/blobs/{digest}/turn            cluster  peer
+    GET    /v1/changes/{change}               viewer
     PUT    /v1/cluster/log-receivers/{name}   cluster
     DELETE /v1/cluster/log-receivers/{name}   cluster
     POST   /v1/compose/deploy                 deployer
