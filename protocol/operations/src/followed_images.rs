@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::sources::changes::Changes;
 use crate::sources::line;
-use crate::verdict::judge::{Judge, Verdict, fingerprint};
+use crate::verdict::watch::{Deploy, Verdict, Watch};
 
 /// The author of a follower's changes. No user's name contains a space.
 pub const AUTHOR: &str = "image follower";
@@ -161,7 +161,7 @@ pub struct ImageFollower {
     /// The services of the trial that this follower has reported and must deploy.
     intent: Option<AppSpec>,
     undo_ms: u64,
-    judge: Judge,
+    result: Watch,
 }
 
 impl ImageFollower {
@@ -229,12 +229,12 @@ impl ImageFollower {
         state.trial = Some(Trial { from, to: digests(&found), since: view.cluster_time(), has_failed: false });
         state.held.clear();
         self.intent = Some(found);
-        self.judge = Judge::default();
+        self.result = Watch::default();
     }
 
     fn watch(&mut self, view: View<'_>, app: &str, spec: &AppSpec, state: &mut Followed, now_ms: u64) {
         let Some(trial) = &state.trial else {
-            self.judge = Judge::default();
+            self.result = Watch::default();
             return;
         };
         let is_tried = |name: &String| trial.to.get(name).is_some_and(|digest| state.running.get(name) == Some(digest));
@@ -245,11 +245,13 @@ impl ImageFollower {
             }
             return;
         }
-        let others = spec.services.iter().filter(|(name, _)| !is_tried(name));
-        let proven = Vec::from_iter(others.map(|(name, service)| fingerprint(name, service)));
-        match self.judge.look(view, app, &proven, trial.since, now_ms) {
+        let changes = Changes::of(view, app);
+        let change = changes.latest().filter(|change| change.row.author == AUTHOR);
+        let change = change.map(|change| change.row.revision.as_str());
+        let services = spec.services.keys().filter(|name| is_tried(name)).cloned().collect();
+        match self.result.look(view, Deploy { app, change, services, since: trial.since }, now_ms) {
             Verdict::Good => (state.trial, state.failure) = (None, None),
-            Verdict::Bad(reason) => state.fail(Some(&reason), |(service, _)| **service == self.judge.blamed),
+            Verdict::Bad { reason, service } => state.fail(Some(&reason), |(name, _)| Some(*name) == service.as_ref()),
             Verdict::Open | Verdict::Up => {}
         }
     }

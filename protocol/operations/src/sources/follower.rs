@@ -13,7 +13,7 @@ use rialto_protocol::view::View;
 use super::changes::{Changes, author, is_manual};
 use super::status::{Edition, Good, Head, Phase, Release, Stage, current, edition, line};
 use super::{Action, Applied, Commit, Outcome, Previous, Refusal, Source, SourceSpec, Status, worker_key};
-use crate::verdict::judge::{Judge, Verdict, fingerprints};
+use crate::verdict::watch::{Deploy, Verdict, Watch, fingerprints, services_without};
 
 /// The shortest time between the polls that webhooks cause, in ms.
 const POLL_GAP_MS: u64 = 1_000;
@@ -53,7 +53,7 @@ pub struct Follower {
     due_ms: u64,
     failed_polls: u32,
     files: Files,
-    judge: Judge,
+    result: Watch,
 }
 
 /// What the driver has of the pending commit.
@@ -117,7 +117,7 @@ impl Follower {
             due_ms: 0,
             failed_polls: 0,
             files: Files::None,
-            judge: Judge::default(),
+            result: Watch::default(),
         }
     }
 
@@ -153,7 +153,7 @@ impl Follower {
         // The status must outlast the removal of the previous worker's machine.
         let takes_over = self.expected.is_none() && reporter.is_some_and(|reporter| reporter != self.me);
         if self.expected.as_ref() != Some(&before) {
-            (outcome, self.files, self.judge) = (None, Files::None, Judge::default());
+            (outcome, self.files, self.result) = (None, Files::None, Watch::default());
             self.poll_soon();
         }
         if self.edition != edition(&source) {
@@ -307,7 +307,7 @@ impl Follower {
         let notes = lines(&applied.notes);
         status.release =
             Some(Release { commit, since, revision, phase: Phase::Rolling, warnings, notes, fingerprint, up: None });
-        self.judge = Judge::default();
+        self.result = Watch::default();
     }
 
     fn refused(&mut self, scene: &Scene<'_>, status: &mut Status, refusal: Refusal) {
@@ -363,11 +363,21 @@ impl Follower {
         }
         let verdict = match later.iter().find(|change| change.kind == ChangeKind::ServiceRollback) {
             Some(change) => {
-                Verdict::Bad(format!("too many tasks failed, so the steward had to {}", change.row.summary))
+                let reason = format!("too many tasks failed, so the steward had to {}", change.row.summary);
+                Verdict::Bad { reason, service: None }
             }
             None => {
                 let proven = status.good.as_ref().map_or(&[][..], |good| &good.services);
-                self.judge.look(scene.view, scene.app, proven, release.since, scene.now_ms)
+                let Some(spec) = scene.view.app_spec(scene.app) else { return };
+
+                // A commit that changed nothing has no change of its own, and a stuck release has outlived its result.
+                let own = scene.changes.latest_own().filter(|own| own.kind == ChangeKind::Deploy);
+                let change = own.map(|own| own.row.revision.as_str());
+                let change = change.filter(|id| *id == release.revision && release.phase == Phase::Rolling);
+
+                let services = services_without(&spec, proven);
+                let deploy = Deploy { app: scene.app, change, services, since: release.since };
+                self.result.look(scene.view, deploy, scene.now_ms)
             }
         };
         match verdict {
@@ -381,13 +391,13 @@ impl Follower {
                     (status.failure, status.failed_commit) = (None, None);
                 }
             }
-            Verdict::Bad(reason) if release.phase == Phase::Rolling => {
+            Verdict::Bad { reason, .. } if release.phase == Phase::Rolling => {
                 release.phase = if status.good.is_some() { Phase::Restoring } else { Phase::Stuck };
                 let failure = format!("commit {} did not roll out: {reason}", release.commit.short());
                 status.failed_commit = Some(release.commit.id.clone());
                 status.failure = Some(line(&failure, TEXT_CHARS_MAX));
             }
-            Verdict::Bad(_) | Verdict::Open => {}
+            Verdict::Bad { .. } | Verdict::Open => {}
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Decides whether a deploy has succeeded. `rialto deploy`, sources and followed images share the [`Rules`]. `judge`
-//! applies them for the deploys that nobody watches.
+//! Whether a deploy has succeeded. `watch` reads the result for sources and followed images. A client applies the
+//! [`Rules`] only if its peer is too old to have results.
 
-pub(crate) mod judge;
+pub(crate) mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 
