@@ -79,7 +79,7 @@ fn an_app_follows_its_branch_through_bad_commits_and_the_loss_of_the_polling_pee
     assert!(wait_for(other, SourceState::Failed, &invalid).error.unwrap().contains("compose.yaml:3"));
     let crashing = push(&server, "Crash", &[(COMPOSE, &compose("exit 3"))]);
     let row = wait_for(other, SourceState::Failed, &crashing);
-    assert!(row.error.unwrap().contains("keeps failing with exit code 3") && row.commit.unwrap().id == first);
+    assert!(row.error.unwrap().contains("last state: exited (3)") && row.commit.unwrap().id == first);
     wait_for_task(other, "one", &first);
     assert_eq!(lab.machine(worker).metrics().unwrap()[r#"rialto_source_failed{namespace="default",app="shop"}"#], 1.0);
 

@@ -70,9 +70,9 @@ fn a_failed_commit_is_reported_and_given_up_while_the_last_good_one_runs() {
     story.settle(SourceState::Synced, 0);
     for (content, text, attempts) in [
         (Content::Invalid, "unknown key", 1),
-        (Content::Crashes, "keeps failing with exit code 3", 1),
+        (Content::Crashes, "last state: exited (3)", 1),
         (Content::Reverts, "failed", 1),
-        (Content::FailsJob, "the job shop.migrate.1 failed", 1),
+        (Content::FailsJob, "the job shop.migrate.1 has failed", 1),
         (Content::Refused, "no such image", 10),
     ] {
         story.driver.commits.push(content);
@@ -200,7 +200,7 @@ fn an_unrelated_commit_neither_deploys_nor_repeats_a_failure() {
     assert_eq!(story.settle(SourceState::Synced, 0).commit.unwrap().id, "000000000001");
     for content in [Content::FailsSlowJob, Content::Unrelated] {
         story.driver.commits.push(content);
-        assert!(story.settle(SourceState::Failed, 0).error.unwrap().contains("the job shop.migrate.1 failed"));
+        assert!(story.settle(SourceState::Failed, 0).error.unwrap().contains("the job shop.migrate.1 has failed"));
     }
     assert_eq!(story.driver.attempts, [0, 2]);
     story.driver.set_source(&mut story.cluster.world, 0, 1);
