@@ -56,6 +56,7 @@ mod replicas;
 mod reports;
 mod resizes;
 mod restores;
+mod results;
 mod retirement;
 mod roles;
 mod rollouts;

@@ -1,0 +1,51 @@
+//! Tests that the end of a change is recorded, and stays as it is.
+
+use rialto_protocol::api::{ChangeResult, ChangeState};
+use rialto_protocol::model::{FailureAction, Pace, ServiceSpec};
+use rialto_sim::test_cluster::{TestCluster, service};
+
+const APP: &str = "shop";
+const MACHINES: usize = 3;
+
+/// Deploys a version that the steward rolls back if it fails, and returns the change's ID.
+fn deploy(cluster: &mut TestCluster, version: &str, command: &str) -> String {
+    let mut web = ServiceSpec { command: vec![command.to_string()], ..service(2, 10) };
+    web.environment.insert("VERSION".into(), version.into());
+    web.rollout.update = Some(Pace { failure_action: FailureAction::Rollback, ..Pace::default() });
+    cluster.deploy(APP, vec![("web", web)]);
+
+    let revisions = cluster.view(cluster.at).typed_history(APP, false).unwrap().revisions;
+    revisions.into_iter().rfind(|revision| !revision.by_steward).unwrap().row.revision
+}
+
+/// Waits until every peer has the recorded end of a change.
+fn end(cluster: &mut TestCluster, id: &str) -> ChangeResult {
+    let is_recorded = |cluster: &TestCluster, at| cluster.view(at).change_result(id).is_some_and(|one| one.recorded);
+    cluster.wait("the result", 60_000, |cluster| (0..MACHINES).all(|at| is_recorded(cluster, at)));
+    cluster.view(0).change_result(id).unwrap()
+}
+
+#[test]
+fn results_outlast_later_changes_and_a_restart_of_all_peers() {
+    let mut cluster = TestCluster::new(1, MACHINES);
+    let good = deploy(&mut cluster, "1", "forever");
+    assert_eq!(end(&mut cluster, &good).state, ChangeState::Succeeded);
+
+    let bad = deploy(&mut cluster, "2", "false");
+    let result = end(&mut cluster, &bad);
+    assert_eq!((result.state, result.last_good), (ChangeState::RolledBack, Some(good.clone())));
+    assert_eq!(end(&mut cluster, &result.replaced_by.unwrap()).state, ChangeState::Succeeded);
+
+    let overtaken = deploy(&mut cluster, "3", "forever");
+    let last = deploy(&mut cluster, "4", "forever");
+    let result = end(&mut cluster, &overtaken);
+    assert_eq!((result.state, result.replaced_by), (ChangeState::Superseded, Some(last.clone())));
+    assert_eq!(end(&mut cluster, &last).state, ChangeState::Succeeded);
+
+    let ids = [good, bad, overtaken, last];
+    let before = ids.each_ref().map(|id| end(&mut cluster, id));
+    (0..MACHINES).for_each(|at| cluster.world.crash(at, false));
+    (0..MACHINES).for_each(|at| cluster.world.start(at));
+    cluster.run(20_000);
+    assert_eq!(ids.each_ref().map(|id| end(&mut cluster, id)), before);
+}
