@@ -13,6 +13,7 @@ fn deploy(cluster: &mut TestCluster, version: &str, command: &str) -> String {
     web.environment.insert("VERSION".into(), version.into());
     web.rollout.update = Some(Pace { failure_action: FailureAction::Rollback, ..Pace::default() });
     cluster.deploy(APP, vec![("web", web)]);
+    cluster.run(1_000);
 
     let revisions = cluster.view(cluster.at).typed_history(APP, false).unwrap().revisions;
     revisions.into_iter().rfind(|revision| !revision.by_steward).unwrap().row.revision
