@@ -1,5 +1,6 @@
 //! `rialto rollback`: selects an earlier revision of an app and restores it. `preview` shows its plan first.
 
+mod last_good;
 mod preview;
 
 use std::collections::BTreeSet;
@@ -111,7 +112,8 @@ fn changes(history: &TypedHistory) -> impl Iterator<Item = &TypedRevision> {
     changes.skip_while(|revision| revision.by_steward)
 }
 
-/// Finds the revision before the app's last change. Fails if concurrent changes make that ambiguous.
+/// Finds the last good release, or else the revision before the app's last change. Fails if concurrent changes make
+/// that ambiguous.
 fn before_the_last(history: &TypedHistory) -> Result<&str, Failure> {
     let app = &history.app;
     if !history.conflicts.is_empty() {
@@ -119,6 +121,10 @@ fn before_the_last(history: &TypedHistory) -> Result<&str, Failure> {
         return Err(Failure::new(Exit::Refused, message)
             .hint(format!("list the revisions with `rialto history {app}` and choose one with --revision")));
     }
+    if let Some(revision) = last_good::last_good(history) {
+        return Ok(revision);
+    }
+
     let mut revisions = changes(history).map(|revision| revision.row.revision.as_str());
     let last = revisions.next();
     // A retried change may be listed twice.

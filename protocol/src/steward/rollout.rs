@@ -305,8 +305,8 @@ struct ProgressDeadline {
 impl<'a> Rollout<'a> {
     fn new(input: &'a RolloutInput<'a>, readiness: &'a Readiness, probation: Probation) -> Self {
         let recorded = input.progress.filter(|progress| progress.to == input.revision);
-        let command = input.order.filter(|order| order.revision == input.revision).map(|order| order.word);
-        let is_rollback = command == Some(RolloutCommand::Back) || recorded.is_some_and(|recorded| recorded.back);
+        let command = input.order.and_then(|order| command_for(input.spec, input.revision, order));
+        let is_rollback = is_rollback(input.spec, input.revision, input.order, input.progress);
 
         let mut failed = input.failed.saturating_add(readiness.failed()).min(input.wanted);
         // Claims are garbage-collected, so keep the recorded failure count.
@@ -421,17 +421,24 @@ impl<'a> Rollout<'a> {
             return;
         }
 
+        // The decision to roll back stands even if its cause has passed. The restored revision then gets its own rollout.
+        if self.was_in(Phase::Reverting) && self.approval != Some(RolloutCommand::Resume) {
+            progress.reason = self.recorded.and_then(|recorded| recorded.reason.clone());
+            progress.phase = Phase::Reverting;
+
+            // The change may have been lost with the steward that made it.
+            let is_written = input.order.is_some_and(|order| order.word == RolloutCommand::Back);
+            if !is_written {
+                step.revert = Some(self.from);
+            }
+            return;
+        }
+
         let Some(failure) = self.failure(deadline) else {
             let awaits_promotion = input.updated >= self.canary_limit() && !input.outdated.is_empty();
             progress.phase = if awaits_promotion { Phase::Canary } else { Phase::Going };
             return;
         };
-
-        // The previous step has requested the rollback already. The restored revision then gets its own rollout.
-        if self.was_in(Phase::Reverting) {
-            progress.phase = Phase::Reverting;
-            return;
-        }
 
         // With any other action, or without a revision to return to, the rollout stops and waits for a user.
         progress.reason = Some(failure.reason);
@@ -542,13 +549,35 @@ impl<'a> Rollout<'a> {
 fn previous_revision(input: &RolloutInput<'_>) -> u64 {
     match input.progress {
         Some(same) if same.to == input.revision => same.from,
-        // The earlier rollout never finished, so its target does not count.
-        Some(earlier) if earlier.is_on() => earlier.last_done(),
+        // The earlier rollout never finished, so its target counts only if it was a rollback.
+        Some(earlier) if earlier.is_on() => earlier.last_good(),
         // A revision on which all tasks serve takes precedence over the record of a steward that may have missed a
         // change.
         Some(earlier) => input.whole.unwrap_or(earlier.last_done()),
         None => input.older.or(input.gone).unwrap_or(input.revision),
     }
+}
+
+/// What a user's latest command means for a revision. A pause also holds for the restarts of the revision that it names.
+pub(crate) fn command_for(spec: &ServiceSpec, revision: u64, order: &RolloutRequest) -> Option<RolloutCommand> {
+    let applies =
+        order.revision == revision || (order.word == RolloutCommand::Pause && spec.is_restart_of(order.revision));
+    applies.then_some(order.word)
+}
+
+/// Whether the rollout of a revision is a rollback. It stays one when a pause replaces its command, and when the service
+/// is restarted before it ends.
+pub(crate) fn is_rollback(
+    spec: &ServiceSpec,
+    revision: u64,
+    order: Option<&RolloutRequest>,
+    progress: Option<&Progress>,
+) -> bool {
+    let is_ordered = order.is_some_and(|order| order.revision == revision && order.word == RolloutCommand::Back);
+    let is_recorded = progress.is_some_and(|progress| {
+        progress.back && (progress.to == revision || (progress.is_on() && spec.is_restart_of(progress.to)))
+    });
+    is_ordered || is_recorded
 }
 
 /// The command, current or earlier, that lets a rollout continue.

@@ -40,7 +40,13 @@ pub async fn confirm(
             report(format!("warning: cannot show what the rollback changes: {}", one_line(&error.to_string())))
         }
     }
-    if options.to.is_none() {
+    // A retried change may be listed twice.
+    let mut undone: Vec<&str> = super::changes(history).map(|change| change.row.revision.as_str()).collect();
+    undone.truncate(undone.iter().position(|other| *other == revision).unwrap_or(0));
+    undone.dedup();
+    if options.to.is_none() && undone.len() > 1 {
+        report(format!("note: revision {} is the last that is known to have worked", short(revision)));
+    } else if options.to.is_none() {
         let last = super::changes(history).next().map(|change| change.kind);
         if matches!(last, Some(ChangeKind::Rollback | ChangeKind::ServiceRollback)) {
             report("warning: the last change was a rollback, and this undoes it; --revision selects a fixed revision");

@@ -56,7 +56,7 @@ use self::summary::{BYTES_PER_SUMMARY, Summary};
 use super::record::Record;
 use crate::base::ids::{AppId, PeerId};
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
-use crate::model::{AppSpec, Outcome, RequestedRun, RolloutRequest, ServiceSpec};
+use crate::model::{AppSpec, Outcome, RequestedRun, RolloutCommand, RolloutRequest, ServiceSpec};
 
 /// The value of a `change` record. Its key is the ID that the client chose for the change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -274,8 +274,21 @@ impl Document {
 
     /// Makes an edit and returns the bytes of the change. Returns `None` if the edit changes nothing.
     pub fn edit(&mut self, editor: EditorId, edit: &Edit) -> Option<Vec<u8>> {
+        self.edit_with_orders(editor, edit, &[])
+    }
+
+    /// Like [`Document::edit`]. The same change gives each of these services a command for its new rollout.
+    #[doc(hidden)]
+    pub fn edit_with_orders(
+        &mut self,
+        editor: EditorId,
+        edit: &Edit,
+        orders: &[(String, RolloutRequest)],
+    ) -> Option<Vec<u8>> {
         self.expand();
-        if let Some(bytes) = self.edit_directly(editor, edit) {
+        if orders.is_empty()
+            && let Some(bytes) = self.edit_directly(editor, edit)
+        {
             return Some(bytes);
         }
         self.transact(editor, matches!(edit, Edit::Delete), |this, is_torn, transaction| {
@@ -290,13 +303,21 @@ impl Document {
             // A rollout command does not carry over to the next rollout, even one to the same revision.
             let starts_rollout = |name: &&String| match edit {
                 Edit::Spec(spec) | Edit::Again(spec) => {
-                    spec.services.get(*name).map(ServiceSpec::revision) != this.revisions.get(*name).copied()
+                    let service = spec.services.get(*name);
+                    let order = &this.orders[*name];
+                    // A deploy that only delivers a changed secret must not end a pause.
+                    let stays_paused = order.word == RolloutCommand::Pause
+                        && service.is_some_and(|service| service.is_restart_of(order.revision));
+                    !stays_paused && service.map(ServiceSpec::revision) != this.revisions.get(*name).copied()
                 }
                 Edit::Restart { service } => service.as_ref().is_none_or(|only| only == *name),
                 _ => false,
             };
             for service in this.orders.keys().filter(starts_rollout) {
                 result = result.and_then(|()| edit::forget_order(transaction, service));
+            }
+            for (service, order) in orders {
+                result = result.and_then(|()| edit::give_order(transaction, service, order));
             }
             result.and_then(|()| task_sizes::forget(transaction, edit, &this.spec))
         })

@@ -127,6 +127,7 @@ pub mod tls;
 pub mod token;
 pub mod tolerance;
 pub mod traffic;
+mod version;
 pub mod volume;
 pub mod volume_move;
 pub mod volume_scan;

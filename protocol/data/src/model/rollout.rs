@@ -142,7 +142,8 @@ pub struct RolloutRequest {
 pub enum RolloutCommand {
     /// Pause the rollout.
     Pause,
-    /// Continue, ignoring the failures so far.
+    /// Continue after a pause or a failure. A rollout that had failed then ignores all failures, also later ones, and
+    /// waits for no promotion.
     Resume,
     /// Continue past the canaries.
     Promote,
@@ -233,6 +234,12 @@ impl Progress {
     /// The last revision that was fully rolled out: `to` if this rollout has finished, else `from`.
     pub fn last_done(&self) -> u64 {
         if self.is_on() { self.from } else { self.to }
+    }
+
+    /// The revision to return to from the next one. A rollback that is under way leaves a revision that was rejected.
+    #[doc(hidden)]
+    pub fn last_good(&self) -> u64 {
+        if self.back && self.phase != Phase::Failed { self.to } else { self.last_done() }
     }
 }
 

@@ -431,7 +431,8 @@ fn unreported(scene: &Scene<'_>, status: &Status) -> Option<Outcome> {
     let pending = status.head.as_ref().filter(|head| head.stage == Stage::Pending);
     let is_restoring = status.release.as_ref().is_some_and(|release| release.phase == Phase::Restoring);
     match change.kind {
-        ChangeKind::Deploy if change.row.author == author(Some(&pending?.commit)) => {
+        // A deploy that only delivers changed secrets counts as a restart.
+        ChangeKind::Deploy | ChangeKind::Restart if change.row.author == author(Some(&pending?.commit)) => {
             Some(Outcome::Deployed(Ok(Vec::new())))
         }
         ChangeKind::Rollback if is_restoring => Some(Outcome::Restored(Ok(()))),

@@ -2,10 +2,12 @@
 //!
 //! - `secret_versions`: makes a deploy restart the services whose secrets have changed.
 //! - `incarnation`: keeps a removed namespace's history from a later namespace of the same name.
+//! - `releases`: finds the versions that a service has had, and the last good one.
 //! - `results`: adds to a change what it asks for, and records results.
 //! - `stops`: tells a stop from other changes of a replica count, and finds the count that a start restores.
 
 mod incarnation;
+mod releases;
 mod results;
 mod secret_versions;
 mod stops;
@@ -28,6 +30,7 @@ use crate::model::change::{ChangeClass, ChangeKind};
 pub(crate) use incarnation::is_inherited;
 pub(super) use results::write_note;
 pub(crate) use results::{changed_targets, present_target, result_kind};
+pub(super) use releases::Releases;
 pub(crate) use secret_versions::changed_secrets;
 pub(super) use secret_versions::with_changed_secrets;
 pub(super) use stops::stopped_services;
@@ -99,7 +102,14 @@ fn write_edit(
     let (before, revisions) = document.map(|one| (one.spec.clone(), one.revisions.clone())).unwrap_or_default();
     let size = |env: &Env| env.state.documents().get(app).map_or(0, |document| document.size());
     let size_before = size(env);
-    let Some(bytes) = env.state.edit_document(app, hand, edit) else { return false };
+    let bytes = match edit {
+        Edit::Again(spec) => {
+            let orders = releases::rollback_orders(env, app, spec);
+            env.state.edit_with_orders(app, hand, edit, &orders)
+        }
+        _ => env.state.edit_document(app, hand, edit),
+    };
+    let Some(bytes) = bytes else { return false };
     // The record is charged when it is written. Every peer also holds what compression has removed from it.
     let removed = size(env).saturating_sub(size_before + bytes.len());
     env.cx.charge_payer(removed);
@@ -133,7 +143,11 @@ fn write_edit(
         note_left_data(env, app, &before);
     }
     let value = ChangeValue { app: app.clone(), bytes, author: user.unwrap_or(STEWARD).into(), summary };
-    let kind = if purpose == Purpose::Start { ChangeKind::Scale } else { edit.kind() };
+    let kind = match edit {
+        _ if purpose == Purpose::Start => ChangeKind::Scale,
+        Edit::Spec(_) if releases::is_only_restart(env, app, &before) => ChangeKind::Restart,
+        _ => edit.kind(),
+    };
     let class = ChangeClass { kind, by_steward: user.is_none() };
     let key = RecordKey { kind: Kind::CHANGE, id: change.hex().into() };
     env.state.record_change(app, env.cx.me(), key.clone());

@@ -21,6 +21,7 @@ mod rollout;
 mod services;
 mod shipped;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use self::features::{exclude_older_peers, with_supported_features};
@@ -72,12 +73,12 @@ pub(super) struct Origin {
     pub by: Scope,
 }
 
-/// A deploy that has passed the checks of its spec.
+/// A deploy or a rollback that has passed the checks of its spec.
 struct Admitted {
     app: AppId,
     /// The spec to store.
     spec: AppSpec,
-    /// One message for each feature that was removed for the sake of older peers.
+    /// One message for each feature that was removed for the sake of older peers, and for each missing dependency.
     warnings: Vec<String>,
     /// The services that the deploy is limited to, if any.
     selected: Vec<String>,
@@ -137,7 +138,7 @@ impl Requests {
         spec: AppSpec,
         is_rollback: bool,
     ) -> Result<(), RequestError> {
-        let admitted = Self::admit(env, origin, name, spec)?;
+        let admitted = Self::admit_as(env, origin, name, spec, is_rollback)?;
         self.store(env, origin, admitted, is_rollback)
     }
 
@@ -156,14 +157,24 @@ impl Requests {
         let purpose = if selected.is_empty() { Purpose::Plain } else { Purpose::Selected(&selected) };
         self.change_for(env, origin, app.clone(), (&edit, purpose), word)?;
 
-        for warning in warnings {
-            env.note_in(&app.namespace, "ignored", app.name.clone(), warning);
-        }
+        log_warnings(env, &app, warnings);
         Ok(())
     }
 
-    /// Checks a deploy and completes its spec. A new check belongs here or in [`check_change`], so that a plan finds it.
+    /// Checks a deploy and completes its spec.
     fn admit(env: &Env, origin: &Origin, name: &str, spec: AppSpec) -> Result<Admitted, RequestError> {
+        Self::admit_as(env, origin, name, spec, false)
+    }
+
+    /// Checks a deploy or a rollback, and completes its spec. A new check belongs here or in [`check_change`], so that a
+    /// plan finds it.
+    fn admit_as(
+        env: &Env,
+        origin: &Origin,
+        name: &str,
+        spec: AppSpec,
+        is_rollback: bool,
+    ) -> Result<Admitted, RequestError> {
         let app = app_to_deploy(env, origin, name, &spec)?;
 
         if let Some(clash) = resources::port_clash(env, &app, &spec) {
@@ -174,15 +185,19 @@ impl Requests {
         }
         resources::check_routes(env, &app, &spec)?;
         copies::check_sizes(env, &app, &spec)?;
-        if let Some(fault) = spec.dependency_fault() {
-            return Err(RequestError::Invalid(fault.message));
+        check_dependencies(env, &app, &spec, is_rollback)?;
+
+        let (spec, mut warnings) = with_supported_features(env, &app, spec.with_servers_marked())?;
+        warnings.extend(spec.dependency_warnings(name));
+
+        // A rollback restores revisions as they were, so that it replaces no task that has one of them.
+        let mut spec = with_sizes(env, &app, spec);
+        if !is_rollback || !env.state.documents().contains_key(&app) {
+            spec = with_restarts(env, &app, spec);
+            spec = edits::with_changed_secrets(env, &app, spec);
+            spec = with_digests(env, &app, spec);
         }
 
-        let (spec, warnings) = with_supported_features(env, &app, spec.with_servers_marked())?;
-        let spec = with_sizes(env, &app, spec);
-        let spec = with_restarts(env, &app, spec);
-        let spec = edits::with_changed_secrets(env, &app, spec);
-        let spec = with_digests(env, &app, spec);
         let spec = with_times(env, &app, spec);
         let spec = resources::with_addresses(env, &app, spec);
         replicas::check_addresses(&spec)?;
@@ -224,24 +239,14 @@ impl Requests {
         name: &str,
         to: &str,
     ) -> Result<(), RequestError> {
-        let spec = spec_after(env, &origin.by.namespace, name, to)?;
+        let mut spec = spec_after(env, &origin.by.namespace, name, to)?;
         images::check_rollback(env, &origin.by.namespace, name, &spec.services)?;
-        let Some(app) = env.state.app_named(&origin.by.namespace, name).cloned() else {
-            // A deleted generation stays deleted. The next generation starts from the old spec.
-            return self.deploy(env, origin, name, spec, true);
-        };
 
-        if let Some(clash) = resources::port_clash(env, &app, &spec) {
-            return Err(RequestError::Invalid(clash));
+        // A deleted generation stays deleted. The next generation starts from the old spec.
+        if let Some(app) = env.state.app_named(&origin.by.namespace, name).cloned() {
+            env.state.keep_restarts(&app, &mut spec);
         }
-        resources::check_routes(env, &app, &spec)?;
-        check_shipped(env, &app, &spec)?;
-
-        let spec = with_sizes(env, &app, spec);
-        let spec = with_times(env, &app, spec);
-        let spec = resources::with_addresses(env, &app, spec);
-        let spec = resources::with_route_histories(env, &app, spec);
-        self.change(env, origin, app, &Edit::Again(spec), "rolled back")
+        self.deploy(env, origin, name, spec, true)
     }
 
     pub(super) fn remove(&mut self, env: &mut Env, origin: &Origin, name: &str) -> Result<(), RequestError> {
@@ -423,6 +428,30 @@ fn app_to_deploy(env: &Env, origin: &Origin, name: &str, spec: &AppSpec) -> Resu
         return Err(RequestError::Invalid(message));
     }
     Ok(app)
+}
+
+/// Refuses dependencies that can never be met. A missing one passes in a rollback, and if the app already lacks it,
+/// because that must not block changes to other services.
+fn check_dependencies(env: &Env, app: &AppId, spec: &AppSpec, is_rollback: bool) -> Result<(), RequestError> {
+    let deployed = env.state.documents().get(app);
+    let known = deployed.map(|document| document.spec.missing_dependencies()).unwrap_or_default();
+
+    let mut checked = Cow::Borrowed(spec);
+    for (name, other) in spec.missing_dependencies() {
+        if (is_rollback || known.contains(&(name, other)))
+            && let Some(service) = checked.to_mut().services.get_mut(name)
+        {
+            service.depends_on.remove(other);
+        }
+    }
+    checked.dependency_fault().map_or(Ok(()), |fault| Err(RequestError::Invalid(fault.message)))
+}
+
+/// Logs the warnings of an admission.
+fn log_warnings(env: &mut Env, app: &AppId, warnings: Vec<String>) {
+    for warning in warnings {
+        env.note_in(&app.namespace, "ignored", app.name.clone(), warning);
+    }
 }
 
 /// Makes the checks that every change to an app must pass.

@@ -1,7 +1,9 @@
 //! Commands for a deployed service: run it once, restart it, and pause, resume, promote or roll back its rollout.
 
-use super::{Origin, Requests};
+use super::shipped::check_shipped;
+use super::{Admitted, Origin, Requests, log_warnings};
 use crate::base::ids::AppId;
+use crate::brain::edits::Releases;
 use crate::brain::env::Env;
 use crate::brain::steward;
 use crate::effect::{Reply, RequestError};
@@ -9,8 +11,10 @@ use crate::ledger::Edit;
 use crate::model::access::Scope;
 use crate::model::limits::REPLICAS_MAX;
 use crate::model::rollout::{Phase, Progress};
-use crate::model::{RequestedRun, RolloutCommand, RolloutRequest};
+use crate::model::{AppSpec, RequestedRun, RolloutCommand, RolloutRequest, ServiceSpec};
 use crate::steward::array::{parts, run_name};
+use crate::steward::rollout::{command_for, is_rollback};
+use crate::steward::slot::serves;
 
 impl Requests {
     /// Runs a batch service once now, in addition to its regular runs.
@@ -59,6 +63,15 @@ impl Requests {
             Some(service) => known_service(env, &origin.by, app, service)?,
             None => known(env, &origin.by, app)?,
         };
+
+        // A repeated request has passed this check before.
+        if !env.state.is_made(&app, &origin.change) {
+            for (name, spec) in &env.state.documents()[&app].spec.services {
+                if service.as_ref().is_none_or(|only| only == name) {
+                    check_restart(env, &app, name, spec)?;
+                }
+            }
+        }
         self.change(env, origin, app, &Edit::Restart { service }, "restarted")
     }
 
@@ -94,32 +107,120 @@ impl Requests {
             let order = RolloutRequest { revision, word };
             return self.change(env, origin, app, &Edit::Order { service, order }, "ordered");
         }
-        // A second rollback would return to the revision that the first one has left.
-        let order = env.state.documents()[&app].orders.get(&service);
-        let is_ordered_back = order.is_some_and(|order| order.word == word && order.revision == revision);
-        if is_ordered_back || progress.as_ref().is_some_and(|held| held.back && held.to == revision) {
+        self.roll_service_back(env, origin, app, service)
+    }
+
+    /// Returns one service to its last good version.
+    fn roll_service_back(
+        &mut self,
+        env: &mut Env,
+        origin: &Origin,
+        app: AppId,
+        service: String,
+    ) -> Result<(), RequestError> {
+        let document = &env.state.documents()[&app];
+        let mut whole = AppSpec::clone(&document.spec);
+        let current = &whole.services[&service];
+        let version = current.version();
+        let revision = current.revision();
+        let progress = env.state.progress_of(&app, &service);
+        let releases = Releases::of(env, &app, &service);
+
+        // A second rollback would return to the version that the first one has left.
+        let is_marked = is_rollback(current, revision, document.orders.get(&service), progress.as_ref());
+        if releases.is_restored(version).unwrap_or(is_marked) || env.state.is_made(&app, &origin.change) {
             env.cx.reply_when_durable(origin.request, Reply::Changed { app, copies: 1, changed: false });
             return Ok(());
         }
-        // If the steward has not reported on this revision yet, use the previous rollout, or else the document.
-        let from = match progress {
-            Some(held) if held.to == revision => Some(held.from),
-            Some(held) => Some(held.last_done()),
-            None => env.state.revision_before(&app, &service, revision),
-        };
-        let from = from.filter(|from| *from != revision);
+
         let unknown = || {
             RequestError::Invalid(format!(
-                "{name} has no previous revision; list revisions with `rialto history` and choose one with \
-                     `rialto rollback --revision`"
+                "{}.{service} has no previous revision; list revisions with `rialto history` and choose one with \
+                 `rialto rollback --revision`",
+                app.name
             ))
         };
-        let from = from.ok_or_else(unknown)?;
-        let spec = Box::new(steward::service_for_rollback(env, &app, &service, from).ok_or_else(unknown)?);
-        super::images::check_rollback(env, &app.namespace, &app.name, [(&service, &*spec)])?;
-        let order = RolloutRequest { revision: from, word };
-        self.change(env, origin, app, &Edit::Back { service, spec, order }, "rolled back")
+
+        // If the steward has not reported on this revision yet, use the previous rollout, the tasks or the document.
+        let running = running_revision(env, &app, &service, revision);
+        let previous = match &progress {
+            Some(held) if held.to == revision => Some(held.from),
+            Some(held) => Some(held.last_good()),
+            None => running.or_else(|| env.state.revision_before(&app, &service, revision)),
+        };
+        let previous = previous.filter(|previous| *previous != revision).ok_or_else(unknown)?;
+        let previous_version = env.state.service_at(&app, &service, previous).ok_or_else(unknown)?.version();
+
+        // The document may name a version that has only ever waited for a dependency.
+        let is_guessed = progress.is_none() && running.is_none();
+        let is_doubtful = releases.has_failed(previous_version) || (is_guessed && releases.is_new(previous_version));
+        let is_unfinished = progress.is_some_and(|held| held.to == revision && held.is_on());
+        let target = if previous_version == version {
+            // A restart is no release. It is undone only if it is unfinished, and the service has no other version.
+            releases.last_good(version).or(is_unfinished.then_some(previous)).ok_or_else(unknown)?
+        } else if is_doubtful {
+            releases.last_good(version).unwrap_or(previous)
+        } else {
+            previous
+        };
+
+        let restored = steward::service_for_rollback(env, &app, &service, target).ok_or_else(unknown)?;
+        super::images::check_rollback(env, &app.namespace, &app.name, [(&service, &restored)])?;
+
+        // The service must be admissible together with the others, which stay as they are.
+        whole.services.insert(service.clone(), restored);
+        let Admitted { spec: mut admitted, warnings, .. } = Self::admit_as(env, origin, &app.name, whole, true)?;
+        check_shipped(env, &app, &admitted)?;
+
+        let spec = Box::new(admitted.services.remove(&service).ok_or_else(unknown)?);
+        let order = RolloutRequest { revision: spec.revision(), word: RolloutCommand::Back };
+        self.change(env, origin, app.clone(), &Edit::Back { service, spec, order }, "rolled back")?;
+
+        log_warnings(env, &app, warnings);
+        Ok(())
     }
+}
+
+/// The revision of a task that still serves, if that is not the `current` one.
+fn running_revision(env: &Env, app: &AppId, service: &str, current: u64) -> Option<u64> {
+    let serving = env.state.index().slots(app, service)?.values().flatten().filter(|entry| serves(entry));
+    serving.map(|entry| entry.claim.revision).find(|revision| *revision != current)
+}
+
+/// Refuses a restart that would end a pause, or spread a version that is held back. A restart replaces every task with
+/// one of the newest version.
+fn check_restart(env: &Env, app: &AppId, name: &str, spec: &ServiceSpec) -> Result<(), RequestError> {
+    let revision = spec.revision();
+    let progress = env.state.progress_of(app, name);
+    let Some(progress) = progress.filter(|held| held.is_on() && (held.to == revision || spec.is_restart_of(held.to)))
+    else {
+        return Ok(());
+    };
+
+    // The steward may not have reported on the latest command yet.
+    let order = env.state.documents()[app].orders.get(name);
+    let command = order.and_then(|order| command_for(spec, revision, order));
+    let is_approved = matches!(command.or(progress.word), Some(RolloutCommand::Promote | RolloutCommand::Resume));
+
+    // The rollout of a restart or a rollback has no new version to spread, and neither has a job, which starts over.
+    let is_known = progress.back || progress.from == revision || spec.is_restart_of(progress.from) || spec.is_batch();
+    let (state, next) = match progress.phase {
+        _ if command == Some(RolloutCommand::Pause) => ("is paused", "resume"),
+        _ if is_known => return Ok(()),
+        Phase::Reverting => ("is being rolled back", "status"),
+        Phase::Failed | Phase::Paused if progress.reason.is_some() && command != Some(RolloutCommand::Resume) => {
+            ("has failed", "resume")
+        }
+        _ if spec.rollout.canary > 0 && !is_approved => ("has not been promoted", "promote"),
+        _ => return Ok(()),
+    };
+
+    let service = format!("{}.{name}", app.name);
+    Err(RequestError::Invalid(format!(
+        "cannot restart {service}: its rollout {state}, and a restart would replace all its tasks; nothing was \
+         restarted; run `rialto rollout {next} {service}` or `rialto rollback {service}` first, or restart single \
+         tasks or other services"
+    )))
 }
 
 /// The number of tasks of an app's requested runs that have no outcome yet.

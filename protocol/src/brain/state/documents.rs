@@ -81,6 +81,17 @@ impl State {
         self.modify(app, |document| document.edit(editor, edit))
     }
 
+    /// See [`Document::edit_with_orders`].
+    pub(in crate::brain) fn edit_with_orders(
+        &mut self,
+        app: &AppId,
+        editor: EditorId,
+        edit: &Edit,
+        orders: &[(String, crate::model::RolloutRequest)],
+    ) -> Option<Vec<u8>> {
+        self.modify(app, |document| document.edit_with_orders(editor, edit, orders))
+    }
+
     /// See [`Document::resize_tasks`].
     pub(in crate::brain) fn resize_tasks(
         &mut self,

@@ -235,6 +235,11 @@ impl State {
         self.document(app).revision_before(service, revision)
     }
 
+    /// Opens an app's document. See [`Document::keep_restarts`].
+    pub(super) fn keep_restarts(&mut self, app: &AppId, spec: &mut AppSpec) {
+        self.document(app).keep_restarts(spec);
+    }
+
     /// Replaces an app's document with a stub that says only that the app was deleted.
     pub(super) fn truncate_document(&mut self, app: &AppId) {
         self.open.retain(|open| open != app);

@@ -180,6 +180,7 @@ impl Steward {
 
     /// Rolls a failed rollout back by writing the previous spec as an ordinary change.
     pub(super) fn revert(&mut self, env: &mut Env, app: &AppId, name: &str, revision: u64) {
+        let revision = last_good(env, app, name, revision).unwrap_or(revision);
         let Some(spec) = service_for_rollback(env, app, name, revision) else {
             return self.fail_rollback(env, app, name);
         };
@@ -195,6 +196,11 @@ impl Steward {
         let edit = Edit::Back { service: name.to_string(), spec: Box::new(spec), order };
         let change = ChangeId(env.cx.draw16());
         edits::edit_as_steward(env, app, &edit, change, Urgency::Urgent);
+
+        let document = env.state.documents().get(app);
+        for warning in document.map(|document| document.spec.dependency_warnings(&app.name)).unwrap_or_default() {
+            env.note_in(&app.namespace, "ignored", app.name.clone(), warning);
+        }
     }
 
     /// Marks a rollout as failed, because the spec to roll back to is no longer known.
@@ -207,6 +213,15 @@ impl Steward {
         let text = "cannot roll back: the previous revision is no longer known; deploy it again";
         env.note_in(&app.namespace, "rollout", format!("{}.{name}", app.name), text);
     }
+}
+
+/// The revision to return to instead of `previous`, if that one has failed after its rollout had ended.
+fn last_good(env: &mut Env, app: &AppId, name: &str, previous: u64) -> Option<u64> {
+    let previous_version = env.state.service_at(app, name, previous)?.version();
+    let current_version = env.state.documents().get(app)?.spec.services.get(name)?.version();
+
+    let releases = edits::Releases::of(env, app, name);
+    if releases.has_failed(previous_version) { releases.last_good(current_version) } else { None }
 }
 
 /// Loads the latest rollout progress of each service from the records of previous stewards.

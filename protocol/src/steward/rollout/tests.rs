@@ -276,3 +276,30 @@ fn a_rollout_finishes_after_monitoring_and_fails_without_progress() {
     let stuck = step(RolloutInput { progress: Some(&held), watch: watched.watch, ..input(&spec, 5, 1, 600_000) });
     assert_eq!(phase(&stuck), Phase::Failed);
 }
+
+#[test]
+fn a_rollout_that_reverts_keeps_its_phase_and_its_reason() {
+    let spec = spec(Pace { failure_action: FailureAction::Rollback, ..Pace::default() }, 0);
+    let reverting = step(RolloutInput { failed: 1, ..input(&spec, 1, 0, 0) }).progress.unwrap();
+    let back = RolloutRequest { revision: 1, word: RolloutCommand::Back };
+
+    for (order, revert) in [(None, Some(1)), (Some(&back), None)] {
+        let next = step(RolloutInput { progress: Some(&reverting), order, ..input(&spec, 1, 0, 0) });
+        assert_eq!((phase(&next), next.revert), (Phase::Reverting, revert));
+        assert_eq!(next.progress.unwrap().reason, reverting.reason);
+    }
+}
+
+#[test]
+fn a_restart_keeps_a_pause_and_a_rollback() {
+    let before = spec(Pace::default(), 1);
+    let restarted = ServiceSpec { restarts: 1, ..before.clone() };
+
+    let pause = RolloutRequest { revision: before.revision(), word: RolloutCommand::Pause };
+    let paused = step(RolloutInput { order: Some(&pause), ..input(&restarted, 0, 0, 0) });
+    assert_eq!((phase(&paused), paused.stop.len()), (Phase::Paused, 0));
+
+    let rollback = Progress { from: 1, to: before.revision(), back: true, ..Progress::default() };
+    let next = step(RolloutInput { progress: Some(&rollback), ..input(&restarted, 1, 0, 0) }).progress.unwrap();
+    assert_eq!((next.from, next.back, next.phase), (before.revision(), true, Phase::Going));
+}

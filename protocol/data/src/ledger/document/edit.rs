@@ -227,7 +227,11 @@ fn maps_at<T: Transactable>(doc: &T, map: &ObjId, key: &str) -> Result<Vec<ObjId
     Ok(maps.collect::<Option<_>>().unwrap_or_default())
 }
 
-fn give_order<T: Transactable>(doc: &mut T, service: &str, order: &RolloutRequest) -> Result<(), AutomergeError> {
+pub(super) fn give_order<T: Transactable>(
+    doc: &mut T,
+    service: &str,
+    order: &RolloutRequest,
+) -> Result<(), AutomergeError> {
     note(doc, "orders", service, &Json::String(serde_json::to_string(order).unwrap_or_default()))
 }
 

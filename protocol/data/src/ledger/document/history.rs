@@ -52,6 +52,23 @@ impl Document {
         self.earlier(service, |then| then.revision() != revision).map(|then| then.revision())
     }
 
+    /// Gives each service of an earlier specification the restart counter that its version had last. The tasks that
+    /// still run this version then have the restored revision.
+    #[doc(hidden)]
+    pub fn keep_restarts(&mut self, spec: &mut AppSpec) {
+        let mut open: Vec<(&String, &mut ServiceSpec)> = spec.services.iter_mut().collect();
+        take_restarts(&mut open, &self.spec);
+
+        let doc = self.take_open();
+        for then in self.states(&doc) {
+            if open.is_empty() {
+                break;
+            }
+            take_restarts(&mut open, &then);
+        }
+        self.open = Some(Box::new(doc));
+    }
+
     fn earlier(&mut self, service: &str, is_meant: impl Fn(&ServiceSpec) -> bool) -> Option<ServiceSpec> {
         let doc = self.take_open();
         let found = self.states(&doc).find_map(|mut then| then.services.remove(service).filter(&is_meant));
@@ -78,4 +95,15 @@ impl Document {
         let mut seen = BTreeSet::new();
         heads.filter(move |heads| seen.insert(heads.clone())).take(EARLIER_MAX)
     }
+}
+
+/// Copies the restart counters of the services that have the same version in `then`, and removes those from `open`.
+fn take_restarts(open: &mut Vec<(&String, &mut ServiceSpec)>, then: &AppSpec) {
+    open.retain_mut(|(name, service)| {
+        let same = then.services.get(name.as_str()).filter(|same| same.version() == service.version());
+        if let Some(same) = same {
+            service.restarts = same.restarts;
+        }
+        same.is_none()
+    });
 }
