@@ -2,7 +2,7 @@
 //!
 //! These conditions delay only a revision's *first* start, until one of its tasks has been claimed. The start order
 //! therefore survives steward changes, and restarting a service does not stop its dependents. The brain's module
-//! `steward::dependencies` orders the later starts.
+//! `steward::dependencies` orders the later starts, and exempts rollbacks.
 
 use std::collections::BTreeMap;
 

@@ -70,6 +70,13 @@ impl View<'_> {
         said.take(SENTENCES_MAX).collect()
     }
 
+    /// Warnings about dependencies that no longer exist, in the named app or in all apps.
+    pub fn missing_dependencies(&self, name: Option<&str>) -> Vec<String> {
+        const SENTENCES_MAX: usize = 20;
+        let warnings = self.living_of(name).flat_map(|(app, document)| document.spec.dependency_warnings(&app.name));
+        warnings.take(SENTENCES_MAX).collect()
+    }
+
     /// The latest rollout of each service of an app. `None` if the app does not exist.
     pub fn rollouts(&self, app: &str) -> Option<Vec<RolloutRow>> {
         let app = self.brain.state().app_named(self.namespace, app)?;

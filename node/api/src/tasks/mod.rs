@@ -79,6 +79,7 @@ pub async fn list(
     api.answer(move |view| {
         let mut remarks = app.as_ref().map_or_else(|| view.remarks(), |app| view.remarks_for(app));
         remarks.extend(view.conflicts(app.as_deref()));
+        remarks.extend(view.missing_dependencies(app.as_deref()));
         let filter = TaskFilter { app, service, slot, all };
         let mut counted = CountedTasks::new(Tasks { tasks: view.tasks(&filter), remarks }, view.restarts(&filter));
         counted.spare = view.spare_tasks(filter.app.as_deref(), &counted.list.tasks);

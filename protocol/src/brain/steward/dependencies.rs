@@ -1,4 +1,4 @@
-//! Applies `depends_on` to services that have started before: after a reboot, a stop or a restart.
+//! Applies `depends_on` to services that have started before: after a reboot, a stop, a restart or a rollback.
 //!
 //! A task that went down with its machine, or was stopped, waits for the dependencies that are in the same position.
 //! It never waits for a dependency that fails by itself, and only for a limited time for one whose machine stays away.
@@ -11,10 +11,11 @@ use crate::brain::rules::{self, NO_SLOTS, stop_order};
 use crate::ledger::Document;
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::State;
-use crate::model::rollout::Phase;
+use crate::model::rollout::{Phase, Progress};
 use crate::model::{AppSpec, ClaimState, Condition, Health, ServiceSpec};
 use crate::steward::readiness::Readiness;
 use crate::steward::reconcile::{Plan, Wait};
+use crate::steward::rollout::is_rollback;
 use crate::steward::slot::{Outdated, ended_soon, serves};
 use crate::wire::StopReason;
 use crate::wire::market::Slot;
@@ -38,6 +39,73 @@ enum Recovery {
     Uncertain,
     /// No replica is ready, and at least one can start.
     Starting,
+}
+
+/// Why a revision that has no task yet is about to start. It decides which dependencies the revision waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Start {
+    /// A new version waits for all. So does every job, whose input they may produce.
+    New,
+    /// A version that has run before waits only for those that are starting too.
+    Again,
+    /// A rollback that replaces another version waits for none.
+    Rollback,
+}
+
+impl Start {
+    pub(super) fn of(
+        document: &Document,
+        (name, service): (&str, &ServiceSpec),
+        claims: &Slots,
+        progress: Option<&Progress>,
+    ) -> Self {
+        if service.is_batch() {
+            return Start::New;
+        }
+
+        let revision = rules::revision_of(document, name, service);
+        if is_rollback(service, revision, document.orders.get(name), progress) {
+            // Without claims, the service has been stopped or removed for long, and so may its dependencies.
+            return if claims.values().all(Vec::is_empty) { Start::Again } else { Start::Rollback };
+        }
+
+        let last = || claims.values().filter_map(|entries| latest(entries.iter()));
+        let has_run = |earlier: u64| last().any(|entry| entry.claim.revision == earlier);
+        if service.revisions_before_restarts().any(has_run) { Start::Again } else { Start::New }
+    }
+
+    /// Whether the revision waits until a dependency meets its condition.
+    pub(super) fn awaits(self, env: &Env, (app, spec): (&AppId, &AppSpec), dependency: &str) -> bool {
+        match self {
+            Start::New => true,
+            Start::Again => {
+                spec.services.get(dependency).is_some_and(|other| is_coming_up(env, app, dependency, other))
+            }
+            Start::Rollback => false,
+        }
+    }
+}
+
+/// Whether a dependency can be expected to meet its condition: it has not failed, and no other version of it runs.
+fn is_coming_up(env: &Env, app: &AppId, name: &str, service: &ServiceSpec) -> bool {
+    let Some(document) = env.state.documents().get(app) else { return false };
+    let revision = rules::revision_of(document, name, service);
+    if service.is_batch() {
+        let mut current = document.outcomes_of(name).filter(|outcome| outcome.revision == revision);
+        return current.all(|outcome| outcome.exit_code == Some(0));
+    }
+
+    let is_in_the_way = |entry: &ClaimEntry| {
+        let claim = &entry.claim;
+        if was_interrupted(env, entry) {
+            false
+        } else if claim.revision == revision {
+            ended_soon(entry) || claim.health == Health::Unhealthy
+        } else {
+            !claim.state.has_ended() && !service.is_restart_of(claim.revision)
+        }
+    };
+    !env.state.index().slots(app, name).unwrap_or(&NO_SLOTS).values().flatten().any(is_in_the_way)
 }
 
 /// Whether a machine's claims show tasks that are there and will stay.

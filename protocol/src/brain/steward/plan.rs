@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Steward;
-use super::dependencies::await_recovery;
+use super::dependencies::{Start, await_recovery};
 use super::sidecars::await_owners;
 use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::{InjectedBug, OutageBug};
@@ -85,7 +85,7 @@ impl Steward {
             Mode::Global => Some(rules::machine_slots(env, app, name, service)),
             Mode::Replicated => None,
         };
-        let gate = self.gate(env, (app, spec), service, revision, claims, outcomes);
+        let gate = self.gate(env, (app, spec), (name, service), revision, claims, outcomes);
         let stewarded = self.stewarded.get(app);
         let state = stewarded.and_then(|stewarded| stewarded.service_states.get(name));
         let with_injected_bug = inject_rollout_bug(env, service);
@@ -129,7 +129,7 @@ impl Steward {
         &self,
         env: &Env,
         (app, spec): (&AppId, &AppSpec),
-        service: &ServiceSpec,
+        (name, service): (&str, &ServiceSpec),
         revision: u64,
         claims: &Slots,
         outcomes: &BTreeMap<String, Outcome>,
@@ -141,8 +141,14 @@ impl Steward {
             return None;
         }
 
-        let cache = self.stewarded.get(app).map(|stewarded| &stewarded.conditions);
-        service.depends_on.iter().find_map(|(dependency, condition)| {
+        let stewarded = self.stewarded.get(app);
+        let progress = stewarded.and_then(|stewarded| stewarded.service_states.get(name)?.progress.as_ref());
+        let start = Start::of(env.state.documents().get(app)?, (name, service), claims, progress);
+
+        let cache = stewarded.map(|stewarded| &stewarded.conditions);
+        let mut awaited =
+            service.depends_on.iter().filter(|(dependency, _)| start.awaits(env, (app, spec), dependency));
+        awaited.find_map(|(dependency, condition)| {
             let cached = cache.and_then(|cache| cache.get(&(dependency.clone(), *condition)));
             cached.cloned().unwrap_or_else(|| unmet(env, app, spec, dependency, *condition))
         })
@@ -206,16 +212,19 @@ pub(crate) fn blocking_dependency(
         return None;
     }
 
-    service.depends_on.iter().find_map(|(dependency, condition)| {
-        let evaluate = || unmet(env, app, &document.spec, dependency, *condition);
+    let start = Start::of(document, (name, service), claims, env.state.progress_of(app, name).as_ref());
+    let spec: &AppSpec = &document.spec;
+    let mut awaited = service.depends_on.iter().filter(|(dependency, _)| start.awaits(env, (app, spec), dependency));
+    awaited.find_map(|(dependency, condition)| {
+        let evaluate = || unmet(env, app, spec, dependency, *condition);
         known.entry((dependency.clone(), *condition)).or_insert_with(evaluate).clone()
     })
 }
 
-/// Describes why a service does not meet a condition. `None` if it does.
+/// Describes why a service does not meet a condition. `None` if it does, or if it no longer exists.
 fn unmet(env: &Env, app: &AppId, spec: &AppSpec, name: &str, condition: Condition) -> Option<String> {
     let document = env.state.documents().get(app)?;
-    let Some(service) = spec.services.get(name) else { return Some(format!("waiting for {name}")) };
+    let service = spec.services.get(name)?;
 
     let is_away = |machine: &PeerId| env.peers.members().loss(env.cx.now(), machine, 0) != Loss::No;
     let outcomes = document.outcomes_by_slot(name);

@@ -7,7 +7,7 @@ use super::{ClusterState, Count, Pass, Plan, Work};
 use crate::ledger::index::ClaimEntry;
 use crate::membership::Loss;
 use crate::model::rollout::Progress;
-use crate::model::{Claim, ClaimState, RolloutCommand};
+use crate::model::{Claim, ClaimState};
 use crate::steward::array;
 use crate::steward::rollout::{self, RolloutInput};
 use crate::steward::slot::{Outdated, did_well, has_worked, loss_of, restore, serves, was_up_as};
@@ -42,7 +42,7 @@ impl<C: ClusterState> Pass<'_, C> {
         plan.watch = watch;
 
         if self.work.gate.is_some() {
-            self.wait_for_dependency(count.moving, &outdated, plan);
+            self.wait_for_dependency(own, count, outdated, plan);
             return;
         }
 
@@ -109,9 +109,39 @@ impl<C: ClusterState> Pass<'_, C> {
 
     /// Plans for a revision that cannot start yet, and so replaces nothing. Running tasks continue, and lost ones are
     /// restored at their old revision.
-    fn wait_for_dependency(&self, moving: u32, outdated: &[Outdated], plan: &mut Plan) {
-        let spec = self.work.spec;
+    fn wait_for_dependency(&self, own: &[String], count: Count, mut outdated: Vec<Outdated>, plan: &mut Plan) {
+        let Work { spec, revision, watch, .. } = *self.work;
         plan.gated = true;
+
+        // Tasks leave draining machines as at other times. A step without other tasks or progress does nothing else.
+        outdated.retain(|task| task.why == StopReason::Draining);
+        let input = RolloutInput {
+            now: self.now,
+            spec,
+            revision,
+            wanted: (own.len() as u32).saturating_sub(count.finished + count.turns),
+            serving: count.serving,
+            moving: count.moving,
+            updated: 0,
+            failed: 0,
+            older: None,
+            gone: None,
+            whole: None,
+            outdated,
+            order: None,
+            progress: None,
+            watch,
+        };
+        let step = rollout::step_with(input, self.readiness, &mut plan.prepare);
+
+        plan.stop.extend(step.stop);
+        if let Some(due_ms) = step.look_ms {
+            plan.look(due_ms);
+        }
+        plan.watch = step.watch;
+
+        // A successor gets the revision of the task that it follows, as the replacement of a lost task does.
+        plan.missing.extend(step.follow);
 
         if !spec.is_batch() && !spec.gang {
             let mut revisions = ByRevision::new();
@@ -125,21 +155,12 @@ impl<C: ClusterState> Pass<'_, C> {
                 restore(self.now, former, lost, self.claims, plan);
             }
         }
-
-        // Tasks still leave draining machines.
-        match outdated.iter().find(|task| task.why == StopReason::Draining) {
-            Some(task) => match plan.watch.lets_leave(self.now, moving) {
-                Ok(()) => plan.stop.push((task.owner, task.claim, task.why)),
-                Err(due_ms) => plan.look(due_ms),
-            },
-            None => plan.watch.nothing_leaves(),
-        }
     }
 
     /// Counts the claims of the service's own slots, and those of displaced tasks, by revision.
     fn tally(&self, own: &[String], outdated: &[Outdated]) -> Tally {
         let Work { spec, revision, order, progress, .. } = *self.work;
-        let is_rollback = order.is_some_and(|order| order.revision == revision && order.word == RolloutCommand::Back);
+        let is_rollback = rollout::is_rollback(spec, revision, order, progress);
         let began = rollout::began(progress, revision, self.now);
 
         let mut tally = Tally::default();
