@@ -91,4 +91,5 @@ mod volume_moves;
 mod volume_presence;
 mod volume_snapshots;
 mod volumes;
+mod way_back;
 mod write_shares;
