@@ -6,12 +6,14 @@ use std::sync::Arc;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::event::TaskReport;
 use rialto_protocol::model::health::HealthTest;
-use rialto_protocol::model::{Health, Resources, TaskSpec};
+use rialto_protocol::model::{Health, Resources, TaskSpec, closed_ports};
 
 use super::rng::SimRng;
 
 /// The digest of every image in the simulated registry.
 pub const PULLED: &str = "sha256:01";
+/// The time after which a task that nobody can reach at a required port is unhealthy, in µs.
+const UNREACHABLE_US: u64 = 3_000_000;
 
 /// The lifecycle phase of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,6 +175,11 @@ impl VirtualExecutor {
     /// Returns the delay in µs and the result of the next health change, or `None` if there is none.
     fn next_check(&mut self, claim: &ClaimId) -> Option<(u64, ContainerStep)> {
         let container = self.live.get(claim)?;
+        if is_held_back(&container.spec) {
+            let verdict = (UNREACHABLE_US, ContainerStep::Check { health: Health::Unhealthy });
+            return (container.health == Health::Starting).then_some(verdict);
+        }
+
         let words = match test(&container.spec)? {
             HealthTest::Command(words) => words.as_slice(),
             _ => &[],
@@ -265,7 +272,8 @@ impl Container {
     pub fn running(spec: Arc<TaskSpec>, started_at: u64) -> Self {
         // The health of the command `ails` stays at starting: it never passes and never finally fails.
         let ails = spec.command.first().is_some_and(|word| word == "ails");
-        let health = if ails || test(&spec).is_some() { Health::Starting } else { Health::None };
+        let is_checked = ails || test(&spec).is_some() || is_held_back(&spec);
+        let health = if is_checked { Health::Starting } else { Health::None };
         Self { spec, phase: Phase::Running, health, started_at, until_ms: None, expired: false }
     }
 
@@ -282,7 +290,7 @@ impl Container {
                 let pulled = || (self.spec.image != "host").then(|| PULLED.to_string());
                 let image_digest = self.spec.image_digest.clone().or_else(pulled);
                 let (started_at, health) = (self.started_at, self.health);
-                TaskReport::Running { image_digest, started_at, health, ailment: None }
+                TaskReport::Running { image_digest, started_at, health, ailment: unreachable_ports(&self.spec) }
             }
         }
     }
@@ -291,6 +299,23 @@ impl Container {
 /// Returns a task's health test, if it has one.
 fn test(spec: &TaskSpec) -> Option<&HealthTest> {
     spec.container.health.as_ref()?.test.as_ref().filter(|test| **test != HealthTest::Nothing)
+}
+
+/// Describes the ports at which nobody can reach a task. The command `unreachable` listens at other ports, and
+/// `unreachable loopback` only on loopback.
+fn unreachable_ports(spec: &TaskSpec) -> Option<String> {
+    match spec.command.as_slice() {
+        [command, place] if command == "unreachable" && place == "loopback" => {
+            closed_ports::describe(&[], &spec.listens)
+        }
+        [command, ..] if command == "unreachable" => closed_ports::describe(&spec.listens, &[]),
+        _ => None,
+    }
+}
+
+/// Whether a task is never ready, because nobody can reach it at a port that its machine requires.
+fn is_held_back(spec: &TaskSpec) -> bool {
+    unreachable_ports(spec).is_some() && !spec.container.options().required_ports.is_empty()
 }
 
 /// Returns the delay in µs and the exit code of a command that exits by itself.
