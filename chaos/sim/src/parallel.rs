@@ -35,6 +35,22 @@ pub fn run_many(
     settings: impl Fn(u64) -> Settings + Sync,
     report: impl Fn(&SeedResult) + Sync,
 ) -> u64 {
+    let run_seed = |seed| run(&settings(seed));
+    for_each_seed(seeds, run_seed, |seed, outcome, took| {
+        let result = SeedResult { seed, outcome, took };
+        report(&result);
+        result.is_fine()
+    })
+}
+
+/// Runs each seed on some core, and passes `report` the seed, its outcome or its panic's message, and the real time that
+/// it took. `report` returns whether the seed has passed. Returns the number of those that have not.
+#[doc(hidden)]
+pub fn for_each_seed<T>(
+    seeds: RangeInclusive<u64>,
+    run_seed: impl Fn(u64) -> T + Sync,
+    report: impl Fn(u64, Result<T, String>, Duration) -> bool + Sync,
+) -> u64 {
     panic::set_hook(Box::new(|info| LAST_PANIC.set(info.to_string())));
     let next = AtomicU64::new(0);
     let failed = AtomicU64::new(0);
@@ -48,13 +64,12 @@ pub fn run_many(
                     if nth > last {
                         return;
                     }
-                    let settings = settings(seeds.start() + nth);
+                    let seed = seeds.start() + nth;
                     let began = Instant::now();
-                    let outcome = panic::catch_unwind(AssertUnwindSafe(|| run(&settings)));
+                    let outcome = panic::catch_unwind(AssertUnwindSafe(|| run_seed(seed)));
                     let outcome = outcome.map_err(|_| LAST_PANIC.take());
-                    let result = SeedResult { seed: settings.seed, outcome, took: began.elapsed() };
-                    failed.fetch_add(u64::from(!result.is_fine()), Ordering::Relaxed);
-                    report(&result);
+                    let has_passed = report(seed, outcome, began.elapsed());
+                    failed.fetch_add(u64::from(!has_passed), Ordering::Relaxed);
                 }
             });
         }
