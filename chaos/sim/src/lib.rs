@@ -27,6 +27,7 @@
 //! | The phase of holds for starving gangs, also as a run of its own | [`holds`] |
 //! | The phase of automatic resources, also as a run of its own | [`resizes`] |
 //! | The trials of small events that must cause no outage | [`outages`] |
+//! | Bad releases and an operator's second step, as runs of their own | [`incidents`] |
 //! | Machine pools: their provider, their phase and their benchmark | [`pools`] |
 //! | The common part of those phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
@@ -57,6 +58,7 @@ pub mod gangs;
 pub mod hard_limits;
 pub mod holds;
 mod hostile;
+pub mod incidents;
 pub mod injected_bug;
 pub mod invariants;
 mod invitations;

@@ -5,10 +5,13 @@
 
 use std::ops::RangeInclusive;
 use std::process::ExitCode;
+use std::sync::Mutex;
 use std::time::Instant;
 
 use clap::Parser;
+use rialto_sim::incidents::{self, Tally};
 use rialto_sim::injected_bug::INJECTED_BUGS;
+use rialto_sim::parallel::for_each_seed;
 use rialto_sim::{InjectedBug, Scenario, SeedResult, Settings, run_many, scenario};
 
 /// A run consists mostly of small, short-lived allocations.
@@ -30,6 +33,9 @@ struct Args {
     peers: RangeInclusive<u64>,
     #[arg(long, help = format!("Run a scenario instead of random faults: {}", scenario::names().join(", ")))]
     scenario: Option<String>,
+    /// Run incidents instead: a release and an operator's second step. Prints how often each pair occurred.
+    #[arg(long, conflicts_with_all = ["scenario", "plant", "peers"])]
+    incidents: bool,
     /// Inject a bug that an invariant must detect. `list` prints the available bugs.
     #[arg(long)]
     plant: Option<String>,
@@ -69,6 +75,9 @@ fn parse_span(text: &str) -> Result<RangeInclusive<u64>, String> {
 
 fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse();
+    if args.incidents {
+        return Ok(run_incidents(&args));
+    }
     if args.plant.as_deref() == Some("list") {
         for (name, _, invariant, about) in INJECTED_BUGS {
             println!("{name:<20} {invariant:<24} {about}");
@@ -108,6 +117,42 @@ fn main() -> anyhow::Result<ExitCode> {
     eprintln!("{:.1} s", began.elapsed().as_secs_f64());
     println!("seeds={count} failed={failed}");
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Runs the incident of each seed, and prints the failures and the table of pairs.
+fn run_incidents(args: &Args) -> ExitCode {
+    let seeds = args.seed.map_or(args.seeds.clone(), |seed| seed..=seed);
+    let tally = Mutex::new(Tally::default());
+    let began = Instant::now();
+
+    let run = |seed| incidents::run(seed, None, args.trace);
+    let failed = for_each_seed(seeds.clone(), run, |seed, outcome, took| {
+        let (release, step) = incidents::pair_of(seed);
+        let mut text = format!("SEED={seed}\n  {release:?}, then {step:?}, in {:.2} s\n", took.as_secs_f64());
+        let is_fine = outcome.as_ref().is_ok_and(|report| report.violations.is_empty());
+        match outcome {
+            Err(panic) => text += &format!("  panicked: {panic}\n"),
+            Ok(report) => {
+                tally.lock().expect("counting does not panic").add(&report);
+                for broken in report.violations.iter().take(args.broken) {
+                    text += &format!("  {} at {} ms: {}\n", broken.promise, broken.at_ms, broken.text);
+                }
+            }
+        }
+
+        if !is_fine {
+            println!("{text}  replay: sim --incidents --seeds {seed} --trace");
+        } else if args.verbose {
+            print!("{text}");
+        }
+        is_fine
+    });
+
+    let count = (seeds.end() - seeds.start()).saturating_add(1);
+    eprintln!("{:.1} s", began.elapsed().as_secs_f64());
+    println!("{}", tally.lock().expect("counting does not panic"));
+    println!("seeds={count} failed={failed}");
+    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Prints a seed's result in one write, so that threads do not interleave.

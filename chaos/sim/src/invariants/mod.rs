@@ -19,6 +19,8 @@
 //! `duties` checks [`NOTIFICATIONS`], [`SOURCES`], [`CERTIFICATES`], [`SCHEDULED_BACKUPS`], [`DRILLS`],
 //! [`FOLLOWED_IMAGES`],
 //! [`IMAGE_COPIES`] and [`CONFINED_RUNS`].
+//! `incidents` checks [`RESULTS_TRUE`], [`RESULTS_END`], [`RESULTS_KEPT`], [`STOPS_ANNOUNCED`] and
+//! [`WORKING_STOPS_LAST`].
 //! [`history`] records the container runs on which several checks rely. [`confined`] finds the claims outside the ledger.
 
 pub mod acknowledged;
@@ -190,6 +192,16 @@ pub const FOLLOWED_IMAGES: &str = "images-followed";
 pub const IMAGE_COPIES: &str = "images-copied";
 /// An acknowledged confined run ends, and a lookup finds its true outcome.
 pub const CONFINED_RUNS: &str = "runs-found";
+/// When a change's result says "succeeded", the containers are as the change asked.
+pub const RESULTS_TRUE: &str = "results-true";
+/// Every change ends or names what it waits for, and a good release succeeds once the faults have ended.
+pub const RESULTS_END: &str = "results-end";
+/// A recorded result changes only when it meets another, and all peers keep the same one.
+pub const RESULTS_KEPT: &str = "results-kept";
+/// No task stops or restarts that a plan or a command did not announce, unless a fault caused it.
+pub const STOPS_ANNOUNCED: &str = "stops-announced";
+/// No command stops the last working task of a service, unless the user chose that.
+pub const WORKING_STOPS_LAST: &str = "working-stops-last";
 /// P7: any surviving subset of machines keeps working.
 pub const SURVIVORS: &str = "survivors";
 /// The brain does not panic, spin or respond twice to a request.

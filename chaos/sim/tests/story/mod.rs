@@ -31,6 +31,7 @@ mod hard_limits;
 mod history;
 mod holds;
 mod images;
+mod incidents;
 mod invitations;
 mod kinds;
 mod local_data;
