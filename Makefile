@@ -22,6 +22,7 @@
 # make fuzz         coverage-guided fuzzing of the parsers, a minute each (FUZZ_SECONDS, FUZZ="TARGET...")
 # make faults       30 minutes of random faults on five real peers (RIALTO_SOAK_MINUTES, RIALTO_SOAK_SEED)
 # make model        an hour of random commands and reboots, checked against a model (RIALTO_MODEL_SEED and more)
+# make incidents    bad releases and second steps on real peers, with each exit code checked (RIALTO_INCIDENTS_SEED and more)
 #
 # make bench        latency, throughput and idle cost of real peers (BENCH=--quick for a short run)
 # make bench-locks  the lock group compared with etcd (BENCH=--quick for a short run)
@@ -52,7 +53,7 @@ setup-arch = $(if $(filter $(NATIVE_ARCH),$(ARCH)),setup-build,setup-cross)
 
 .PHONY: build install demo check test lab examples upgrade guest fuzz faults model soak bench bench-locks openb yardstick size
 .PHONY: deb dist guest-hosts guest-volumes macos package-test foreign-package-test verify setup setup-build setup-cross
-.PHONY: lint try setup-demo clean
+.PHONY: incidents lint try setup-demo clean
 
 build: setup-build
 	cargo build --release -p rialto-node
@@ -148,6 +149,9 @@ faults: setup
 
 model: setup
 	cargo test --workspace --test lab -- --ignored --nocapture lab_model::
+
+incidents: setup
+	cargo test --workspace --test lab -- --ignored --nocapture lab_incidents::
 
 # It measures the programs of `make build`. Another selection of crates would change their features.
 bench: build

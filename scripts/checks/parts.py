@@ -99,6 +99,7 @@ VERIFY = [
     ignored("lab-backups", labs("recovery snapshots volume_backups")),
     ignored("lab-mirrors", f"{labs('mirrors')} - {KILLS} - {PRESSURE}"),
     ignored("lab-forecast", labs("forecast")),
+    ignored("lab-incidents", labs("incidents")),
     ignored("lab-builds", labs("builds source_parity")),
     ignored("examples-web", f"{labs('examples programs')} | {examples('guestbook monitoring patroni traefik')}"),
     ignored("examples-wordpress", examples("wordpress")),

@@ -68,6 +68,7 @@ mod lab_histories;
 mod lab_host_mounts;
 mod lab_host_software;
 mod lab_imports;
+mod lab_incidents;
 mod lab_ingress;
 mod lab_invalid_input;
 mod lab_join;
@@ -133,6 +134,7 @@ mod registry;
 mod replicas;
 mod restic_keys;
 mod scripted_faults;
+mod seeds;
 mod slow;
 mod word_count;
 

@@ -35,20 +35,15 @@ mod snapshots;
 mod steps;
 mod troubles;
 
-use std::ops::Range;
 use std::process::Command;
-use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rialto_chaos::netns::can_mirror;
 
 use crate::require_lab;
+use crate::seeds::{run_all, setting};
 use perform::Sequence;
 use steps::Turn;
-
-fn setting(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
-}
 
 #[test]
 fn a_fixed_sequence_loses_nothing_and_misreports_nothing() {
@@ -71,39 +66,17 @@ fn random_sequences_lose_nothing_and_misreport_nothing() {
     let sequences = setting("RIALTO_MODEL_SEQUENCES");
     let minutes = setting("RIALTO_MODEL_MINUTES").or(sequences.is_none().then_some(60));
     let steps = setting("RIALTO_MODEL_STEPS").map_or(steps::ROUND, |steps| steps as usize);
-    run_all(
-        first..first.saturating_add(sequences.unwrap_or(u64::MAX)),
-        steps,
-        setting("RIALTO_MODEL_JOBS").unwrap_or(3).max(1),
-        minutes.map_or(Duration::MAX, |minutes| Duration::from_secs(60 * minutes)),
-    );
-}
-
-/// Runs the sequences of `seeds`, `jobs` at a time. It starts none after `duration`.
-fn run_all(seeds: Range<u64>, steps: usize, jobs: u64, duration: Duration) {
-    let (began, seeds, outcomes) = (Instant::now(), Mutex::new(seeds), Mutex::new(Vec::new()));
-    let next = || seeds.lock().unwrap().next().filter(|_| began.elapsed() < duration);
-    std::thread::scope(|scope| {
-        for _ in 0..jobs {
-            scope.spawn(|| {
-                while let Some(seed) = next() {
-                    let outcome = run(&format!("seed {seed}"), steps::draw(seed).take(steps));
-                    match &outcome {
-                        Ok(summary) => println!("{summary}"),
-                        Err(report) => println!(
-                            "{report}repeat it with: make model RIALTO_MODEL_SEED={seed} RIALTO_MODEL_SEQUENCES=1 \
-                             RIALTO_MODEL_STEPS={steps}\n"
-                        ),
-                    }
-                    outcomes.lock().unwrap().push((seed, outcome.is_ok()));
-                }
-            });
-        }
+    let seeds = first..first.saturating_add(sequences.unwrap_or(u64::MAX));
+    let jobs = setting("RIALTO_MODEL_JOBS").unwrap_or(3);
+    let duration = minutes.map_or(Duration::MAX, |minutes| Duration::from_secs(60 * minutes));
+    run_all(seeds, jobs, duration, |seed| {
+        run(&format!("seed {seed}"), steps::draw(seed).take(steps)).map_err(|report| {
+            format!(
+                "{report}repeat it with: make model RIALTO_MODEL_SEED={seed} RIALTO_MODEL_SEQUENCES=1 \
+                 RIALTO_MODEL_STEPS={steps}\n"
+            )
+        })
     });
-    let outcomes = outcomes.into_inner().unwrap();
-    let failed: Vec<u64> = outcomes.iter().filter(|(_, has_passed)| !has_passed).map(|(seed, _)| *seed).collect();
-    println!("{} of {} sequences of {steps} steps passed", outcomes.len() - failed.len(), outcomes.len());
-    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 }
 
 /// Runs one sequence. Returns a summary, or the report of its failure.
