@@ -2,6 +2,7 @@
 
 mod clients;
 mod command;
+mod mixed;
 mod processes;
 mod shop;
 
