@@ -36,10 +36,41 @@ pub fn measure(results: &mut Results, labs: impl Fn() -> Result<[Lab; 2]>, round
     })?;
     report(results, "rialto --version", "ms", &commands, 0, Target::None);
     report(results, "rialto run host true", "ms", &commands, 1, Target::AtMost(0.7));
+    measure_deploys(results, found(&[])?, rounds)?;
     let runs = take_turns(found(&["--executor", "null", "--cpus", "1000", "--memory", "1024g"])?, rounds, single_runs)?;
     report(results, "single runs of null tasks", "/s", &runs, 0, Target::AtLeast(1.5));
     report(results, "CPU time of three peers for a run", "ms", &runs, 1, Target::None);
     Ok(())
+}
+
+/// Times good releases of a service that has a health check and no `update_config`.
+fn measure_deploys(results: &mut Results, labs: [Lab; 2], rounds: usize) -> Result<()> {
+    labs.iter().try_for_each(|lab| lab.import_web(0))?;
+    let deploys = take_turns(labs, rounds, |lab, round| Ok([deploy(lab, 1, round)?, deploy(lab, 3, round)?]))?;
+
+    for (index, replicas) in ["one replica", "three replicas"].into_iter().enumerate() {
+        report(results, &format!("deploy with a health check, {replicas}"), "s", &deploys, index, Target::None);
+        let added = deploys[0].iter().zip(&deploys[1]).map(|(ours, theirs)| ours[index] - theirs[index]).collect();
+        results.add("  minus the baseline", "s", added, Target::AtMost(1.0));
+    }
+    Ok(())
+}
+
+/// Returns the seconds that `rialto deploy` takes for a new version.
+fn deploy(lab: &Lab, replicas: usize, version: usize) -> Result<f64> {
+    let web = serde_json::json!({
+        "image": "web",
+        "environment": {"VERSION": version.to_string()},
+        "ports": ["8080"],
+        "healthcheck": {"interval": "1s"},
+        "x-rialto": {"health": "http://:8080/"},
+        "deploy": {"replicas": replicas},
+    });
+    let app = serde_json::json!({"name": format!("shop-{replicas}"), "services": {"web": web}});
+    let file = lab.folder().join("shop.yaml");
+    std::fs::write(&file, app.to_string())?;
+
+    Ok(lab.machine(0).done(&["deploy", "--yes", "-f", &file.to_string_lossy()])?.took.as_secs_f64())
 }
 
 /// The two results of one turn.
