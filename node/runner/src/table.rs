@@ -79,7 +79,6 @@ workers! {
     // Unattended operation, in `node/workers`.
     Notifications "notifications" "sends notifications",
     Upgrade "upgrade" "takes this machine through an upgrade",
-    Drains "drains" "records the result of this machine's drain",
     Forecast "forecast" "keeps the standing forecast current",
     AuditSettings "audit-settings" "follows the machines, the namespaces and the retention for the audit log",
     AuditWriter "audit-writer" "writes the audit log to the disk",
@@ -114,4 +113,7 @@ workers! {
     Tunnel "tunnel" "keeps the tunnel's process running",
     VolumeCopy "volume-copy" "keeps the process of a block volume's copy running",
     VolumeListener "volume-listener" "accepts the connections of other machines' copies",
+
+    // The releases pin the numbers of the rows above, so later workers follow here.
+    Drains "drains" "records the result of this machine's drain",
 }
