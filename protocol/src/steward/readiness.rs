@@ -39,6 +39,8 @@ pub(crate) struct Readiness {
     pub shortage: Option<String>,
     /// Since when each serving task has been ready, in monotonic ms. A task that needs no monitoring is absent.
     pub ready_since: BTreeMap<ClaimId, u64>,
+    /// Whether the service owns sidecars. It is set only while some task is monitored.
+    pub has_sidecars: bool,
     /// An injected bug: scaling down ignores which tasks work.
     pub scales_down_by_slot: bool,
 }

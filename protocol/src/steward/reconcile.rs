@@ -330,6 +330,8 @@ impl<C: ClusterState> Pass<'_, C> {
             of: run_size,
             machine,
             overdue,
+            // Only a slot with several claims has a handover.
+            handover_ms: if entries.len() > 1 { self.handover_ms() } else { 0 },
             cluster,
             readiness,
         };

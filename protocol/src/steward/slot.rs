@@ -78,6 +78,8 @@ pub struct SlotContext<'a, S> {
     pub machine: Option<PeerId>,
     /// Whether pending replacements have exceeded their start deadline.
     pub overdue: bool,
+    /// How long a successor must have been ready before the working task that it replaces stops, in ms.
+    pub(super) handover_ms: u64,
     pub cluster: &'a S,
     pub(super) readiness: &'a Readiness,
 }
@@ -379,12 +381,18 @@ impl<S: ClusterState> SlotContext<'_, S> {
             let (may_stop, why) = if !hands_over {
                 (is_decided, StopReason::Duplicate)
             } else if self.is_leaving(loser) && self.cluster.holds_drain(&loser.owner) && !self.spec.is_batch() {
-                (!serves(loser) || self.has_taken_over(winner, plan), StopReason::Draining)
+                let may_stop = !serves(loser) || self.has_taken_over(winner, loser, plan);
+                if !may_stop {
+                    plan.look(self.now.ms.saturating_add(FORCE_POLL_MS));
+                }
+                (may_stop, StopReason::Draining)
             } else if self.is_leaving(loser) {
                 // A forced drain goes on even if the replacement never becomes ready.
                 (is_dispensable || self.overdue, StopReason::Draining)
-            } else {
+            } else if self.spec.is_batch() || self.spec.gang {
                 (is_dispensable, StopReason::Outdated)
+            } else {
+                (!serves(loser) || self.has_taken_over(winner, loser, plan), StopReason::Outdated)
             };
 
             // Strict singletons never overlap, so there is no handover.
@@ -394,20 +402,22 @@ impl<S: ClusterState> SlotContext<'_, S> {
         }
     }
 
-    /// Whether the successor of a drained task is stable. Merely serving proves little, because a program without a
+    /// Whether the successor of a working task is stable. Merely serving proves little, because a program without a
     /// health check does so until it crashes.
-    fn has_taken_over(&self, successor: &ClaimEntry, plan: &mut Plan) -> bool {
-        let mut again_ms = self.now.ms.saturating_add(FORCE_POLL_MS);
-        if serves(successor) {
-            let stable_ms = self.readiness.stable_ms(successor, self.spec.stable_after_ms());
-            if stable_ms <= self.now.ms {
-                return true;
-            }
-            again_ms = again_ms.min(stable_ms);
+    fn has_taken_over(&self, successor: &ClaimEntry, task: &ClaimEntry, plan: &mut Plan) -> bool {
+        if !serves(successor) {
+            return false;
+        }
+        // A rollback has returned to the task that was there first.
+        if successor.claim.attempt < task.claim.attempt {
+            return true;
         }
 
-        plan.look(again_ms);
-        false
+        let stable_ms = self.readiness.stable_ms(successor, self.handover_ms);
+        if self.now.ms < stable_ms {
+            plan.look(stable_ms);
+        }
+        stable_ms <= self.now.ms
     }
 
     /// Why the claim that has the slot must be replaced, if it must.

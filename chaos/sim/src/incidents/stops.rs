@@ -100,7 +100,7 @@ impl Consent {
             others.any(|other| {
                 // Working tasks that are stopped together must not justify each other's stop.
                 let counts = !other.is_sound || self.is_chosen(policy, other);
-                counts && other.was_ready(self.proof_ms(policy, task, other), decided_ms, now_ms)
+                counts && other.was_ready(self.proof_ms(policy, task), decided_ms, now_ms)
             })
         } else {
             // A steward may rely on a task that has died unseen, but not on one that was never ready. A draining
@@ -114,13 +114,10 @@ impl Consent {
         Err(format!("{} was the last working task of its service, and was stopped: {:?}", task.id, self.notices))
     }
 
-    /// How long `other` must have been ready before `task` may stop in reliance on it, in ms.
-    fn proof_ms(&self, policy: &Policy, task: &Task, other: &Task) -> u64 {
+    /// How long another task must have been ready before `task` may stop in reliance on it, in ms.
+    fn proof_ms(&self, policy: &Policy, task: &Task) -> u64 {
         let heeds_failures = policy.pace().failure_action != FailureAction::Continue && !self.has_resumed;
-        // A task hands its own slot over as soon as the successor serves.
-        let is_handover = other.id == task.id;
-
-        if task.id.service == WEB && heeds_failures && !is_handover { MONITOR_MS - LAG_MS } else { 0 }
+        if task.id.service == WEB && heeds_failures { MONITOR_MS - LAG_MS } else { 0 }
     }
 
     /// Whether the user has accepted that the service has no working task after this one.

@@ -3,7 +3,7 @@
 use rialto_protocol::api::{ChangeResult, ChangeState};
 use rialto_protocol::base::injected_bug::OutageBug;
 use rialto_protocol::event::{ClientRequest, Input, Request};
-use rialto_protocol::model::{Pace, Sequence, ServiceSpec};
+use rialto_protocol::model::{FailureAction, Pace, Sequence, ServiceSpec};
 use rialto_protocol::steward::drain::DrainChange;
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -81,19 +81,34 @@ fn a_stand_in_stops_when_the_service_is_scaled_to_zero() {
 }
 
 #[test]
-fn a_release_that_crashes_during_monitoring_replaces_only_one_task() {
+fn a_release_that_crashes_during_monitoring_replaces_at_most_one_task() {
     let start_first = Pace { order: Sequence::StartFirst, monitor_ms: 30_000, ..Pace::default() };
     let stop_first = Pace { monitor_ms: 30_000, ..Pace::default() };
-    for (update, crash_ms) in [(Some(&start_first), "12000"), (Some(&stop_first), "12000"), (None, "4000")] {
+    let cases = [(Some(&start_first), "12000", 3), (Some(&stop_first), "12000", 2), (None, "4000", 2)];
+    for (update, crash_ms, left) in cases {
         let mut cluster = started(3, 3, update, None);
         cluster.deploy(APP, web(3, &["fail-after", crash_ms], update));
-        assert_eq!(fewest_working(&mut cluster, 60_000), 2, "{update:?}");
+        assert_eq!(fewest_working(&mut cluster, 60_000), left, "{update:?}");
         assert_ne!(phase(&cluster), "done", "{update:?}");
     }
 
     let mut cluster = started(3, 3, Some(&stop_first), Some(OutageBug::SkipMonitoring));
     cluster.deploy(APP, web(3, &["fail-after", "25000"], Some(&stop_first)));
     assert_eq!(fewest_working(&mut cluster, 60_000), 0);
+}
+
+#[test]
+fn start_first_keeps_the_only_task_until_its_successor_is_stable() {
+    for failure_action in [FailureAction::Pause, FailureAction::Continue, FailureAction::Rollback] {
+        let pace = Pace { order: Sequence::StartFirst, failure_action, ..Pace::default() };
+        let mut cluster = started(3, 1, Some(&pace), None);
+        cluster.deploy(APP, web(1, &["fail-after", "3000"], Some(&pace)));
+        assert_eq!(fewest_working(&mut cluster, 30_000), 1, "{failure_action:?}");
+
+        cluster.deploy(APP, web(1, &["forever", "2"], Some(&pace)));
+        cluster.wait("the handover", 30_000, |cluster| working(cluster).is_empty());
+        assert_eq!(cluster.running(APP), 1, "{failure_action:?}");
+    }
 }
 
 #[test]

@@ -11,11 +11,11 @@ use crate::base::order::OrderBy;
 use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::Loss;
-use crate::model::rollout::Phase;
-use crate::model::{ClaimState, Health, Mode, RolloutCommand};
+use crate::model::rollout::{MONITOR_MS, Phase};
+use crate::model::{ClaimState, Health, Mode};
 use crate::steward::failures::has_failed;
 use crate::steward::readiness::Readiness;
-use crate::steward::rollout::Probation;
+use crate::steward::rollout::{self, Probation};
 use crate::steward::slot::{loss_of, restore, serves};
 use crate::wire::StopReason;
 
@@ -132,20 +132,38 @@ impl<C: ClusterState> Pass<'_, C> {
         restore(self.now, former, empty, self.claims, plan);
     }
 
+    /// How long a task of the current revision is monitored, in ms.
+    fn monitor_ms(&self) -> u64 {
+        match &self.work.spec.rollout.rollback {
+            Some(pace) if self.is_rollback() => pace.monitor_ms,
+            _ => self.work.spec.stable_after_ms(),
+        }
+    }
+
+    /// How long a successor must have been ready before the working task of its slot stops, in ms.
+    pub(super) fn handover_ms(&self) -> u64 {
+        // The successor gets its sidecars only after the old task has ended.
+        if self.readiness.has_sidecars {
+            return 0;
+        }
+
+        // The tasks that a rollback replaces may answer with errors, so they must not stay for minutes.
+        if self.is_rollback() { self.monitor_ms().min(MONITOR_MS) } else { self.monitor_ms() }
+    }
+
+    fn is_rollback(&self) -> bool {
+        let Work { spec, revision, order, progress, .. } = *self.work;
+        rollout::is_rollback(spec, revision, order, progress)
+    }
+
     /// Sums up how far the running tasks of the current revision are from being stable.
     pub(super) fn probation(&self, own: &[String]) -> Probation {
-        let Work { spec, revision, order, progress, .. } = *self.work;
+        let Work { spec, revision, .. } = *self.work;
         if spec.is_batch() {
             return Probation::default();
         }
 
-        let is_rollback = order.is_some_and(|order| order.revision == revision && order.word == RolloutCommand::Back)
-            || progress.is_some_and(|progress| progress.to == revision && progress.back);
-        let period_ms = match &spec.rollout.rollback {
-            Some(pace) if is_rollback => pace.monitor_ms,
-            _ => spec.stable_after_ms(),
-        };
-
+        let period_ms = self.monitor_ms();
         let mut probation = Probation { period_ms, ..Probation::default() };
         for slot in own {
             let open = || self.entries(slot).iter().filter(|entry| self.is_open(entry));
