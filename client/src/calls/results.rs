@@ -9,7 +9,7 @@ use crate::transport::Call;
 use crate::{Client, Error};
 
 impl Client {
-    /// Waits for the result of the change with this ID or unique prefix (`GET /v1/changes/{change}`).
+    /// Waits for the result of the change with this ID, which may be abbreviated (`GET /v1/changes/{change}`).
     ///
     /// The result is still open if `wait` has passed, or if the change waits only for a user.
     pub async fn change_result(&self, id: &str, wait: Duration) -> Result<Envelope<ChangeResult>, Error> {

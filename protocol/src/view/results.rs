@@ -14,6 +14,7 @@ use crate::ledger::change::{ClassifiedChange, change_id};
 use crate::ledger::results::{End, Ending, Request, Target};
 use crate::model::change::ChangeKind;
 use crate::model::namespace::cli_for;
+use crate::steward::drain::Drains;
 use crate::steward::judge::{Timers, Verdict, Waiting};
 use crate::wire::PROTOCOL_V6;
 
@@ -41,6 +42,11 @@ pub enum Definition {
     Task { service: String, slot: String, after: ClaimId },
 }
 
+/// Whether `digits` abbreviate an ID. `rialto history` shows the last ones.
+fn is_abbreviated(id: &str, digits: &str) -> bool {
+    id.starts_with(digits) || id.ends_with(digits)
+}
+
 impl View<'_> {
     /// The recorded end of the change with this full ID, or what it waits for. `None` if this peer lacks the change, or
     /// if no steward records its end.
@@ -64,12 +70,42 @@ impl View<'_> {
         request.is_recorded.then(|| self.stored_result(document, id, request).unwrap_or_else(open))
     }
 
-    /// The changes of this namespace whose IDs start with `prefix`, each with its app.
-    pub fn find_changes(&self, prefix: &str) -> BTreeMap<String, AppId> {
-        // Two matches show that a prefix is ambiguous.
+    /// The IDs of the drains that start or end with `digits`.
+    pub fn find_drains(&self, digits: &str) -> Vec<String> {
+        let drains = self.reports::<Drains>().into_iter().flat_map(|report| report.value.all);
+        drains.map(|drain| drain.id).filter(|id| is_abbreviated(id, digits)).collect()
+    }
+
+    /// Like [`View::drain_result`], but the drain stays open while its machine can still record the end. That end may
+    /// differ from this peer's verdict, and a shutdown that follows the answer would prevent the record.
+    pub fn watch_drain(&self, id: &str) -> Option<ChangeResult> {
+        let result = self.drain_result(id)?;
+        if result.recorded || result.state == ChangeState::Open {
+            return Some(result);
+        }
+
+        let reports = self.reports::<Drains>();
+        let report = reports.iter().find(|report| report.value.all.iter().any(|drain| drain.id == id))?;
+        if !self.is_up_now(&report.peer) {
+            return Some(result);
+        }
+
+        let mut open = ChangeResult::default();
+        open.id = result.id;
+        open.kind = result.kind;
+        open.machine = result.machine;
+        open.author = result.author;
+        open.asked_at = result.asked_at;
+        open.reason = Some("waiting for the machine to record the result".into());
+        Some(open)
+    }
+
+    /// The changes of this namespace whose IDs start or end with `digits`, each with its app.
+    pub fn find_changes(&self, digits: &str) -> BTreeMap<String, AppId> {
+        // Two matches show that the digits are ambiguous.
         let mut found = BTreeMap::new();
-        for (owner, key) in self.brain.index().changes_in(self.namespace).filter(|(_, key)| key.id.starts_with(prefix))
-        {
+        let changes = self.brain.index().changes_in(self.namespace);
+        for (owner, key) in changes.filter(|(_, key)| is_abbreviated(change_id(key), digits)) {
             let record = self.brain.env.applied_record(owner, key);
             let Some(change) = record.and_then(|(_, value)| ClassifiedChange::decode(value)) else { continue };
             let app = change.value.app;

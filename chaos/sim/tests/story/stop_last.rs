@@ -189,4 +189,9 @@ fn an_undrain_cancels_an_open_drain_and_the_result_survives_a_restart() {
     cluster.run(10_000);
     let ended = cluster.view(home).drain_result(&open.id).unwrap();
     assert_eq!((ended.state, ended.recorded), (ChangeState::Cancelled, true));
+
+    for digits in [&open.id[..8], &open.id[24..]] {
+        assert_eq!(cluster.view(home).find_drains(digits), [open.id.as_str()]);
+    }
+    assert_eq!(cluster.view(home).watch_drain(&open.id), Some(ended));
 }

@@ -67,32 +67,53 @@ pub struct ChangeOptions {
     timeout_ms: Option<u64>,
 }
 
+/// A change that a request has named.
+enum Found {
+    OfApp { id: String, app: AppId },
+    Drain { id: String },
+}
+
+/// Finds the only change that `digits` abbreviate. A drain names tasks of all namespaces, so others than cluster
+/// administrators do not learn that it exists.
+fn find(view: &View<'_>, digits: &str, is_admin: bool) -> Result<Option<Found>, Problem> {
+    let mut matches: Vec<Found> =
+        view.find_changes(digits).into_iter().map(|(id, app)| Found::OfApp { id, app }).collect();
+    if is_admin {
+        matches.extend(view.find_drains(digits).into_iter().map(|id| Found::Drain { id }));
+    }
+
+    if matches.len() > 1 {
+        return Err(Problem::invalid(format!("{digits} matches several changes; give more of the ID")).at("change"));
+    }
+    Ok(matches.pop())
+}
+
 /// `GET /v1/changes/{change}`
 pub async fn of_change(
     api: Shared,
-    Segment(prefix): Segment,
+    Segment(digits): Segment,
     Options(options): Options<ChangeOptions>,
 ) -> Result<Json<Envelope<ChangeResult>>, Problem> {
-    if !(1..=32).contains(&prefix.len()) || !prefix.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+    if !(1..=32).contains(&digits.len()) || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(Problem::invalid("a change's ID has up to 32 hexadecimal digits").at("change"));
     }
-    let prefix = prefix.to_ascii_lowercase();
-    let missing = Problem::not_found(format!("change {prefix}")).at("change");
+    let digits = digits.to_ascii_lowercase();
+    let missing = Problem::not_found(format!("change {digits}")).at("change");
 
     // The search reads all changes of the namespace, so it is repeated only until the change has arrived.
-    let found: Mutex<Option<(String, AppId)>> = Mutex::default();
-    let subject = prefix.clone();
-    let look = move |view: View<'_>, watch: &mut ResultWatch| {
+    let found: Mutex<Option<Found>> = Mutex::default();
+    let subject = digits.clone();
+    let is_admin = api.caller.is_cluster_admin;
+    let look = move |view: View<'_>, watch: &mut ResultWatch| -> Result<Option<ChangeResult>, Problem> {
         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
         if found.is_none() {
-            let mut matches = view.find_changes(&prefix);
-            if matches.len() > 1 {
-                let message = format!("several changes start with {prefix}; give more of the ID");
-                return Err(Problem::invalid(message).at("change"));
-            }
-            *found = matches.pop_first();
+            *found = find(&view, &digits, is_admin)?;
         }
-        Ok(found.as_ref().and_then(|(id, app)| view.watch_change(app, id, watch)))
+        Ok(match &*found {
+            Some(Found::OfApp { id, app }) => view.watch_change(app, id, watch),
+            Some(Found::Drain { id }) => view.watch_drain(id),
+            None => None,
+        })
     };
 
     let result = wait(&api, &subject, options.timeout_ms, look).await?;

@@ -273,8 +273,9 @@ fn app_routes() -> Section {
              never be met. Its `where` is `depends_on` if the cause is a job that has failed.",
         ),
         get("/v1/changes/{change}", VIEWER, apps::results::of_change).about(
-            "Wait for the [result](apps/results.md) of a change. `{change}` is its ID or a unique prefix. The state \
-             is `open` after the timeout, or if the change waits only for a user.",
+            "Wait for the [result](apps/results.md) of a change. `{change}` is its ID, or its first or last digits. \
+             The state is `open` after the timeout, or if the change waits only for a user. Only a cluster \
+             administrator finds a drain.",
         ),
         get("/v1/apps/{app}/result", VIEWER, apps::results::of_app)
             .about("Judge an app's present definition like a change, or the restart of one task. Nothing is recorded."),
