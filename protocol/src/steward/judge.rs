@@ -1,6 +1,7 @@
 //! The judge of deploys, rollbacks, restarts and scaling. It is a pure function of the ledger and its [`Timers`].
 //!
 //! - `service`: the state of one service that a change concerns.
+//! - `warnings`: what is wrong although a change has succeeded.
 //! - `wording`: the causes of failures, as users read them.
 //!
 //! # Invariants
@@ -9,11 +10,13 @@
 //! - An open change names what it waits for. It has a deadline, unless it waits for a user, a rollout or a running job.
 
 mod service;
+mod warnings;
 mod wording;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::service::{Service, Status};
+pub(crate) use self::warnings::port_warnings;
 use super::graph;
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::injected_bug::ResultBug;
@@ -267,6 +270,7 @@ fn judge_services(case: &Case<'_>, facts: &dyn Facts, timers: &mut Timers) -> Ve
         waiting.reason = format!("the canaries of {app}.{name} are ready, and await promotion");
     } else {
         success.running_jobs.truncate(LISTED_MAX);
+        success.warnings.extend(warnings::of_success(case, facts));
         success.warnings.truncate(LISTED_MAX);
         return Verdict::Ended(success);
     }

@@ -1,25 +1,27 @@
 //! Reports the ports at which nobody reaches a task that is ready nonetheless.
 
-use std::collections::BTreeMap;
-
 use super::View;
-use crate::base::ids::{AppId, TaskId};
-use crate::model::closed_ports;
-use crate::steward::slot::serves;
+use crate::base::ids::AppId;
+use crate::steward::judge;
+
+/// The maximum number of warnings about a namespace.
+const WARNINGS_MAX: usize = 20;
 
 impl View<'_> {
-    /// Describes the closed ports of a service's ready tasks at its present revision. Tasks with the same ones share a
-    /// warning. A task's report of its readiness includes them, so a caller need not wait any longer.
+    /// Describes the closed ports of a service's ready tasks at its present revision.
     pub fn port_warnings(&self, app: &AppId, service: &str) -> Vec<String> {
-        let revision = self.brain.documents().get(app).and_then(|document| document.revisions.get(service));
-        let claims = self.brain.index().slots(app, service).into_iter().flat_map(|slots| slots.values()).flatten();
+        let revision = self.brain.documents().get(app).and_then(|document| document.revisions.get(service).copied());
+        let claims = self.brain.index().slots(app, service);
+        claims.map(|claims| judge::port_warnings(claims, revision)).unwrap_or_default()
+    }
 
-        let mut first_tasks: BTreeMap<&str, &TaskId> = BTreeMap::new();
-        for entry in claims.filter(|entry| serves(entry) && Some(&entry.claim.revision) == revision) {
-            if let Some(reason) = entry.claim.reason.as_deref().filter(|reason| closed_ports::is_description(reason)) {
-                first_tasks.entry(reason).or_insert(&entry.claim.task);
-            }
+    /// Describes the closed ports in the view's namespace.
+    pub fn closed_ports(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (app, document) in self.living_of(None) {
+            warnings.extend(document.spec.services.keys().flat_map(|service| self.port_warnings(app, service)));
         }
-        first_tasks.into_iter().map(|(reason, task)| format!("{task} is {reason}")).collect()
+        warnings.truncate(WARNINGS_MAX);
+        warnings
     }
 }

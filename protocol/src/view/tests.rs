@@ -95,6 +95,7 @@ fn a_closed_port_of_a_ready_task_is_a_warning() {
     let brain = peer(&service, None, vec![(ME, Claim { reason, ..claim(&service, 1, ClaimState::Running) })]);
     let warnings = brain.view(brain.now()).port_warnings(&app(), "work");
     assert_eq!(warnings, ["job.work.1 is unreachable: nothing listens at port 80"]);
+    assert_eq!(brain.view(brain.now()).closed_ports(), warnings);
 }
 
 #[test]

@@ -113,6 +113,8 @@ pub async fn status(api: Shared) -> Result<Json<Envelope<TypedStatus>>, Problem>
         (typed.paths, typed.relays) = (paths, relays);
         let status = &mut typed.status;
         status.warnings.extend(warnings);
+        status.warnings.extend(view.closed_ports());
+        status.warnings.extend(view.missing_dependencies(None));
         let namespace = view.current_namespace();
         let reported = reported_symptoms(&view, if is_admin { CLUSTER } else { namespace });
         status.warnings.extend(lines(&reported, namespace));

@@ -62,6 +62,10 @@ impl Scene {
         Self { document, request, claims: Slots::new(), none: Slots::new(), progress: None, now_ms: 0 }
     }
 
+    fn web(&mut self) -> &mut ServiceSpec {
+        Arc::make_mut(&mut self.document.spec).services.get_mut("web").unwrap()
+    }
+
     /// Adds or replaces an attempt of the first slot.
     fn set(&mut self, attempt: u8, revision: u64, state: ClaimState, exit_code: Option<i32>) -> &mut Claim {
         let mut claim = Claim { id: ClaimId([attempt; 16]), revision, state, exit_code, ..Claim::default() };
@@ -193,4 +197,17 @@ fn a_job_must_start_at_this_revision_and_an_awaited_one_must_succeed() {
 
     scene.set(2, 2, ClaimState::Exited, Some(3));
     assert_eq!(scene.end(3_600_000, timers).reason.unwrap(), "the job shop.web.1 has failed: exited (3)");
+}
+
+#[test]
+fn a_success_warns_of_closed_ports_and_missing_dependencies() {
+    let (mut scene, timers) = (Scene::new(Restart::Always), &mut Timers::default());
+    scene.web().depends_on = [("db".to_string(), Condition::ServiceStarted)].into();
+    scene.set(1, 2, ClaimState::Running, None).reason = crate::model::closed_ports::describe(&[80], &[]);
+    scene.waiting(0, timers);
+
+    let end = scene.end(5_000, timers);
+    assert_eq!((end.ending, end.warnings.len()), (Ending::Succeeded, 2));
+    assert!(end.warnings[0].starts_with("shop.web depends on db"), "{end:?}");
+    assert!(end.warnings[1].ends_with("nothing listens at port 80"), "{end:?}");
 }
