@@ -11,7 +11,7 @@ use super::attachment::Membership;
 use super::autoscale::Autoscale;
 use super::container::Container;
 use super::gpus::SELECTED_SHARE;
-use super::health::OnUnhealthy;
+use super::health::{HealthTest, OnUnhealthy};
 use super::host_namespace::HostNamespace;
 use super::kind::{Batch, Dependencies, Mode, cycle};
 use super::metadata::Metadata;
@@ -333,12 +333,14 @@ impl ServiceSpec {
     }
 
     /// How long a task must have been ready to count as stable, in ms. Without an `update_config`, a passing health
-    /// check stands in for the monitoring period, so that ordinary deploys stay quick.
+    /// check stands in for the monitoring period, so that ordinary deploys stay quick. Only a task's health shows
+    /// whether its image has a check, so that check does not count here.
     #[doc(hidden)]
     pub fn stable_after_ms(&self) -> u64 {
+        let test = self.container.health.as_ref().and_then(|check| check.test.as_ref());
         match &self.rollout.update {
             Some(update) => update.monitor_ms,
-            None if self.container.health.is_some() => 0,
+            None if test.is_some_and(|test| *test != HealthTest::Nothing) => 0,
             None => super::rollout::MONITOR_MS,
         }
     }

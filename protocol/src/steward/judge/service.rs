@@ -204,10 +204,13 @@ impl Service<'_> {
 
     /// Whether a task that is ready has been so for long enough.
     fn is_stable(&self, spec: &ServiceSpec, entry: &ClaimEntry, look: &mut Look) -> bool {
+        // The check may be the image's. Open ports alone do not make a task healthy.
+        let is_checked = entry.claim.health == Health::Healthy;
         let mut wait_ms = match spec.is_batch() {
             _ if self.case.bug == Some(ResultBug::SkipStability) => 0,
-            true if spec.container.health.is_some() => 0,
+            true if is_checked => 0,
             true => JOB_START_MS,
+            false if is_checked && spec.rollout.update.is_none() => 0,
             false => spec.stable_after_ms(),
         };
 

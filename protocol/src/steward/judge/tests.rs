@@ -3,6 +3,7 @@ use std::sync::Arc;
 use super::*;
 use crate::base::ids::AppId;
 use crate::ledger::index::ClaimEntry;
+use crate::model::health::{HealthCheck, HealthTest};
 use crate::model::rollout::Phase;
 use crate::model::{AppSpec, Claim, ClaimState, Health, Restart, RolloutRequest};
 
@@ -210,4 +211,19 @@ fn a_success_warns_of_closed_ports_and_missing_dependencies() {
     assert_eq!((end.ending, end.warnings.len()), (Ending::Succeeded, 2));
     assert!(end.warnings[0].starts_with("shop.web depends on db"), "{end:?}");
     assert!(end.warnings[1].ends_with("nothing listens at port 80"), "{end:?}");
+}
+
+#[test]
+fn only_a_check_that_has_passed_stands_in_for_the_monitoring_period() {
+    for test in [None, Some(HealthTest::Nothing)] {
+        let mut scene = Scene::new(Restart::Always);
+        scene.web().container.health = Some(HealthCheck { test, ..HealthCheck::default() });
+        scene.set(1, 2, ClaimState::Running, None);
+        assert_eq!(scene.waiting(0, &mut Timers::default()).look_ms, Some(5_000));
+    }
+
+    // The image has the check.
+    let mut scene = Scene::new(Restart::Always);
+    scene.set(1, 2, ClaimState::Running, None).health = Health::Healthy;
+    assert_eq!(scene.end(0, &mut Timers::default()).ending, Ending::Succeeded);
 }
