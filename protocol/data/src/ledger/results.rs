@@ -260,12 +260,12 @@ impl ResultLog {
         earlier.find(|(id, request)| request.is_whole && self.has_succeeded(id)).map(|(id, _)| id)
     }
 
-    /// The services whose latest change has not succeeded at these revisions.
+    /// The services whose latest change has not succeeded at these revisions. A change to 0 replicas proves nothing.
     pub fn unproven<'a>(&self, revisions: &'a BTreeMap<String, u64>) -> BTreeSet<&'a str> {
         let mut unproven: BTreeSet<&str> = revisions.keys().map(String::as_str).collect();
         let mut unseen = unproven.clone();
         for (id, request) in self.requests().rev() {
-            for (name, target) in &request.targets {
+            for (name, target) in request.targets.iter().filter(|(_, target)| target.replicas > 0) {
                 let is_latest = unseen.remove(name.as_str());
                 if is_latest && target.revision == revisions.get(name).copied() && self.has_succeeded(id) {
                     unproven.remove(name.as_str());
@@ -276,6 +276,19 @@ impl ResultLog {
             }
         }
         unproven
+    }
+
+    /// The IDs of the changes that have asked for tasks of a service at a revision, newest first.
+    fn trials<'a>(&'a self, service: &'a str, revision: Option<u64>) -> impl Iterator<Item = &'a str> {
+        self.requests().rev().filter_map(move |(id, request)| {
+            let target = request.targets.get(service)?;
+            (target.replicas > 0 && target.revision == revision).then_some(id)
+        })
+    }
+
+    /// Whether a change has asked for tasks of a service at a revision.
+    pub fn was_tried(&self, service: &str, revision: Option<u64>) -> bool {
+        self.trials(service, revision).next().is_some()
     }
 
     /// The changes that the sides of a partition have ended differently, unless a user has deployed since.
@@ -384,6 +397,23 @@ mod tests {
         let log = log_of(good().into_iter().chain([("b", deploy(2, 8)), ("y", ended("b", 2, Ending::Failed))]));
         assert!(log.unproven(&revisions(8)).contains("web"));
         assert_eq!(log.last_good(3), Some("a"));
+    }
+
+    #[test]
+    fn a_stop_neither_proves_a_definition_nor_casts_doubt_on_it() {
+        for (ending, is_proven) in [(Ending::Failed, false), (Ending::Succeeded, true)] {
+            let mut stop = deploy(2, 7);
+            stop.request.as_mut().unwrap().targets.get_mut("web").unwrap().replicas = 0;
+
+            let log = log_of([
+                ("a", deploy(1, 7)),
+                ("x", ended("a", 1, ending)),
+                ("b", stop),
+                ("y", ended("b", 2, Ending::Succeeded)),
+            ]);
+            assert_eq!(log.unproven(&revisions(7)).is_empty(), is_proven);
+            assert!(log.was_tried("web", Some(7)) && !log.was_tried("web", Some(8)));
+        }
     }
 
     #[test]

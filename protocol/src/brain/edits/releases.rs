@@ -141,7 +141,9 @@ impl Releases {
 pub(super) fn is_only_restart(env: &Env, app: &AppId, before: &AppSpec) -> bool {
     let Some(document) = env.state.documents().get(app) else { return false };
     let is_changed = |name: &str| document.spec.services.get(name) != before.services.get(name);
-    document.spec.only_restarts(before) && document.results().unproven(&document.revisions).into_iter().all(is_changed)
+    let is_stopped = |name: &str| document.spec.services.get(name).is_some_and(|service| service.replicas == 0);
+    document.spec.only_restarts(before)
+        && document.results().unproven(&document.revisions).into_iter().all(|name| is_changed(name) || is_stopped(name))
 }
 
 /// The commands that mark the rollouts of an app's rollback to `spec` as rollbacks.

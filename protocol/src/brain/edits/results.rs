@@ -83,13 +83,17 @@ pub(super) fn request_of(
     let is_release = matches!(edit, Edit::Spec(_) | Edit::Again(_)) && purpose == Purpose::Plain;
     let is_selected = |name: &str| matches!(purpose, Purpose::Selected(names) if names.iter().any(|one| one == name));
     let mut targets = changed_targets(before, &document.spec);
-    let mut is_whole = true;
+    // Nobody wants to return to a stop.
+    let mut is_whole = purpose != Purpose::Stop;
     for name in document.results().unproven(&document.revisions) {
-        let Some(target) = present_target(document, name).filter(|_| !targets.contains_key(name)) else { continue };
-        if is_release || is_selected(name) {
-            targets.insert(name.to_string(), target);
-        } else if target.replicas > 0 {
-            is_whole = false;
+        let Some(target) = present_target(document, name) else { continue };
+        if target.replicas == 0 {
+            // Scaling a bad version to 0 does not make it good. A release may define a service so on purpose.
+            is_whole &= is_release || !document.results().was_tried(name, target.revision);
+        } else if is_release || is_selected(name) {
+            targets.entry(name.to_string()).or_insert(target);
+        } else {
+            is_whole &= targets.contains_key(name);
         }
     }
 
