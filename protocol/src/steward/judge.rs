@@ -341,6 +341,7 @@ fn failed_dependency<'a>(
                 Some(&outcome.revision) == document.revisions.get(other)
                     && outcome.exit_code != Some(0)
                     && super::array::is_own(&outcome.slot, job.replicas)
+                    && service::still_counts(facts, other, job, outcome)
             });
             if let Some(outcome) = failed.filter(|_| *condition != Condition::ServiceStarted && job.is_batch()) {
                 return Some(wording::blocked(&document.app.name, name, other, outcome));

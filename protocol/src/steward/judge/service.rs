@@ -11,7 +11,7 @@ use crate::ledger::results::{End, Target};
 use crate::membership::State;
 use crate::model::rollout::{MONITOR_MS, Phase, Progress};
 use crate::model::{ClaimState, Health, Mode, Outcome, Restart, RolloutCommand, ServiceSpec};
-use crate::steward::{array, slot};
+use crate::steward::{array, reopen, slot};
 use crate::wire::StopReason;
 
 /// A task that has ended this many times since the change is in a crash loop.
@@ -143,6 +143,7 @@ impl Service<'_> {
             .filter(|entry| entry.claim.attempt > floor || !entry.claim.state.has_ended())
             .collect();
 
+        let own_outcome = own_outcome.filter(|outcome| still_counts(self.facts, self.name, spec, outcome));
         if let Some(outcome) = final_outcome(spec, slot, own_outcome, &entries) {
             return self.count_finished(spec, &outcome, &entries, look, tally);
         }
@@ -415,13 +416,30 @@ fn final_outcome(
     recorded: Option<&Outcome>,
     entries: &[&ClaimEntry],
 ) -> Option<Outcome> {
-    // An exit under an earlier restart policy does not finish a service that is kept running now.
-    let may_finish = matches!(spec.restart, Restart::No | Restart::OnFailure);
-    if let Some(outcome) = recorded.filter(|outcome| may_finish || outcome.lost) {
+    if let Some(outcome) = recorded {
         return Some(outcome.clone());
     }
 
     // The whole gang may start again, until its steward records the outcomes.
-    let last = array::last(spec, entries.iter().copied()).filter(|_| !spec.restarts_together())?;
+    let counted = entries.iter().copied().filter(|entry| !is_outlived(spec, entry, entries));
+    let last = array::last(spec, counted).filter(|_| !spec.restarts_together())?;
     Some(slot::outcome(slot, last, last.claim.revision, false))
+}
+
+/// Whether a server's task has failed without finishing its slot, such as the successor of a task that keeps working.
+fn is_outlived(spec: &ServiceSpec, entry: &ClaimEntry, entries: &[&ClaimEntry]) -> bool {
+    let claim = &entry.claim;
+    if !spec.is_ending_server() || !claim.state.has_ended() || claim.exit_code == Some(0) {
+        return false;
+    }
+
+    let is_later = |other: &ClaimEntry| spec.batch.retries.is_none() && other.claim.attempt > claim.attempt;
+    entries.iter().any(|other| other.claim.state < ClaimState::Stopping || is_later(other))
+}
+
+/// Whether a recorded outcome stands. The steward withdraws one that the present restart policy would not produce.
+pub(super) fn still_counts(facts: &dyn Facts, service: &str, spec: &ServiceSpec, outcome: &Outcome) -> bool {
+    let is_of_run = array::parts(&outcome.slot).0.is_some();
+    let entries = facts.claims(service).get(&outcome.slot).map(Vec::as_slice).unwrap_or_default();
+    is_of_run || reopen::withdrawal(spec, outcome, entries).is_none()
 }

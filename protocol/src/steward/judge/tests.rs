@@ -227,3 +227,26 @@ fn only_a_check_that_has_passed_stands_in_for_the_monitoring_period() {
     scene.set(1, 2, ClaimState::Running, None).health = Health::Healthy;
     assert_eq!(scene.end(0, &mut Timers::default()).ending, Ending::Succeeded);
 }
+
+#[test]
+fn an_outcome_counts_only_under_a_policy_that_would_produce_it() {
+    for (restart, counts) in [(Restart::No, true), (Restart::OnFailure, false), (Restart::Always, false)] {
+        let mut scene = Scene::new(restart);
+        scene.set(1, 2, ClaimState::Exited, Some(3));
+        let outcome = crate::steward::slot::outcome("1", &scene.claims["1"][0], 2, false);
+        assert_eq!(service::still_counts(&scene, "web", &scene.document.spec.services["web"], &outcome), counts);
+    }
+}
+
+#[test]
+fn a_failed_successor_does_not_finish_a_server_that_works() {
+    let mut scene = Scene::new(Restart::No);
+    scene.web().ports = vec![crate::model::PortSpec { container: 80, ..Default::default() }];
+    scene.document.spec = Arc::new(AppSpec::clone(&scene.document.spec).with_servers_marked());
+    scene.set(1, 2, ClaimState::Running, None).health = Health::Healthy;
+    scene.set(2, 2, ClaimState::Exited, Some(1));
+    assert_eq!(scene.end(0, &mut Timers::default()).ending, Ending::Succeeded);
+
+    scene.set(1, 2, ClaimState::Stopped, None);
+    assert_eq!(scene.end(0, &mut Timers::default()).ending, Ending::Failed);
+}
