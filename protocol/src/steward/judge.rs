@@ -205,7 +205,9 @@ fn judge_services(case: &Case<'_>, facts: &dyn Facts, timers: &mut Timers) -> Ve
     // Every service is examined before any decides, so that no timer misses a look.
     let mut statuses = Vec::new();
     for (name, target) in &case.request.targets {
-        let service = Service { case, facts, name, target, is_awaited: awaited.contains(name) };
+        let proven_at = if is_first { case.document.results().proven_at(name, target.revision) } else { None };
+        let proven_ms = proven_at.map(|at| case.wall.saturating_sub(at));
+        let service = Service { case, facts, name, target, is_awaited: awaited.contains(name), proven_ms };
         statuses.push((name.as_str(), service.status(&mut look)));
     }
     timers.due = look.due;

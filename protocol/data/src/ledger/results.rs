@@ -291,6 +291,12 @@ impl ResultLog {
         self.trials(service, revision).next().is_some()
     }
 
+    /// When a change last succeeded with tasks of a service at a revision, in ms since the Unix epoch.
+    pub fn proven_at(&self, service: &str, revision: Option<u64>) -> Option<u64> {
+        let id = self.trials(service, revision).find(|id| self.has_succeeded(id))?;
+        self.end(id).map(|end| end.at)
+    }
+
     /// The changes that the sides of a partition have ended differently, unless a user has deployed since.
     pub fn disputes(&self) -> impl Iterator<Item = &String> {
         self.disputed.difference(&self.settled)
@@ -412,6 +418,7 @@ mod tests {
                 ("y", ended("b", 2, Ending::Succeeded)),
             ]);
             assert_eq!(log.unproven(&revisions(7)).is_empty(), is_proven);
+            assert_eq!(log.proven_at("web", Some(7)), is_proven.then_some(1));
             assert!(log.was_tried("web", Some(7)) && !log.was_tried("web", Some(8)));
         }
     }

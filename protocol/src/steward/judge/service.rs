@@ -75,6 +75,8 @@ pub(super) struct Service<'a> {
     pub target: &'a Target,
     /// Whether another service waits for its success.
     pub is_awaited: bool,
+    /// How long ago a change last succeeded with this revision, in ms. Only the first look needs it.
+    pub proven_ms: Option<u64>,
 }
 
 impl Service<'_> {
@@ -218,7 +220,13 @@ impl Service<'_> {
         // Nobody has watched a task from before the change, and waiting for it again would slow down every scaling.
         if look.is_first && (look.trusts_ages || !self.is_new(entry, look)) {
             let ran_ms = entry.claim.started_at.map_or(0, |at| self.facts.clock(&entry.owner).saturating_sub(at));
-            wait_ms = wait_ms.saturating_sub(ran_ms);
+
+            // A claim does not say when its task became ready. Unless an earlier success has covered the task, that
+            // may have been as late as its start deadline.
+            let is_covered = self.proven_ms.is_some_and(|proven_ms| proven_ms <= ran_ms);
+            let is_trusted = look.trusts_ages || is_covered || spec.is_batch();
+            let ready_ms = if is_trusted { ran_ms } else { ran_ms.saturating_sub(spec.start_deadline_ms()) };
+            wait_ms = wait_ms.saturating_sub(ready_ms);
         }
         look.has_lasted(entry.claim.id, true, wait_ms)
     }

@@ -250,3 +250,16 @@ fn a_failed_successor_does_not_finish_a_server_that_works() {
     scene.set(1, 2, ClaimState::Stopped, None);
     assert_eq!(scene.end(0, &mut Timers::default()).ending, Ending::Failed);
 }
+
+#[test]
+fn an_earlier_task_may_have_become_ready_just_now() {
+    let aged = |ran_ms: u64| {
+        let mut scene = Scene::new(Restart::Always);
+        let claim = scene.set(1, 2, ClaimState::Running, None);
+        claim.accepted_at = ASKED - ran_ms;
+        claim.started_at = Some(ASKED - ran_ms);
+        scene
+    };
+    assert_eq!(aged(10_000).waiting(0, &mut Timers::default()).look_ms, Some(5_000));
+    assert_eq!(aged(600_000).end(0, &mut Timers::default()).ending, Ending::Succeeded);
+}
