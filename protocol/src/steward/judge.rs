@@ -29,6 +29,8 @@ use crate::model::{Condition, RolloutCommand, ServiceSpec};
 
 /// The maximum number of warnings and of running jobs in a result.
 const LISTED_MAX: usize = 20;
+/// The maximum length of a reason, in characters. A note that did not fit in a record would be written again forever.
+const REASON_CHARS_MAX: usize = 8_000;
 
 /// What the judge needs to know besides an app's document.
 pub(crate) trait Facts {
@@ -128,7 +130,8 @@ pub(crate) fn judge(case: &Case<'_>, facts: &dyn Facts, timers: &mut Timers) -> 
 
     let Verdict::Ended(end) = verdict else { return verdict };
     let last_good = case.document.results().last_good(case.request.place).map(str::to_string);
-    Verdict::Ended(End { at: case.wall, last_good, ..end })
+    let reason = end.reason.as_ref().map(|reason| reason.chars().take(REASON_CHARS_MAX).collect::<String>());
+    Verdict::Ended(End { at: case.wall, reason, last_good, ..end })
 }
 
 /// Whether a service is no longer as a change has asked.
