@@ -66,7 +66,7 @@ impl View<'_> {
     /// Like [`View::change_result`], but does not find out what an open change waits for.
     pub(super) fn listed_result(&self, document: &Document, id: &str) -> Option<ChangeResult> {
         let request = document.results().request(id)?;
-        let open = || self.described(document, id, request);
+        let open = || self.with_verdict(document, id, request, Verdict::Open(Waiting::default()));
         request.is_recorded.then(|| self.stored_result(document, id, request).unwrap_or_else(open))
     }
 

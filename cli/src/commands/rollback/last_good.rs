@@ -14,25 +14,36 @@ fn state(change: &TypedRevision) -> Option<ChangeState> {
     change.result.as_ref().map(|result| result.state)
 }
 
+/// The last change before this one after which the whole app had succeeded, according to the peer.
+fn good_before(change: &TypedRevision) -> Option<&str> {
+    change.result.as_ref()?.last_good.as_deref()
+}
+
 impl<'a> Release<'a> {
     fn is_followed_by(&self, wanted: ChangeState) -> bool {
         self.later.iter().any(|change| state(change) == Some(wanted))
     }
 
-    /// Whether the release has worked. After a failure, only the restart of its tasks can show that.
-    fn is_good(&self) -> bool {
-        let has_recovered = |change: &&TypedRevision| {
-            change.kind == ChangeKind::Restart && state(change) == Some(ChangeState::Succeeded)
-        };
+    fn has(&self, id: &str) -> bool {
+        self.first.row.revision == id || self.later.iter().any(|change| change.row.revision == id)
+    }
+
+    /// Whether no result can speak for the release. An older peer records none, and what a rollback restores has
+    /// worked before.
+    fn is_presumed_good(&self) -> bool {
         let is_rollback = matches!(self.first.kind, ChangeKind::Rollback | ChangeKind::ServiceRollback);
         match state(self.first) {
-            None | Some(ChangeState::Succeeded) => true,
-            // What a rollback restores has worked before.
-            Some(ChangeState::Open | ChangeState::Superseded | ChangeState::Cancelled) if is_rollback => true,
-            Some(ChangeState::Superseded | ChangeState::Cancelled) => self.is_followed_by(ChangeState::Succeeded),
-            Some(ChangeState::Failed) => self.later.iter().any(has_recovered),
+            None => true,
+            Some(ChangeState::Open | ChangeState::Superseded | ChangeState::Cancelled) => is_rollback,
             Some(_) => false,
         }
+    }
+
+    /// Whether the release has worked. A restart or a scaling may cover other services than those that failed, so only
+    /// the peer can tell whether it has made up for a failure.
+    fn is_good(&self) -> bool {
+        let has_recovered = self.later.iter().filter_map(|change| good_before(change)).any(|id| self.has(id));
+        self.is_presumed_good() || state(self.first) == Some(ChangeState::Succeeded) || has_recovered
     }
 
     /// Whether the release has failed or is unfinished, so that it is what a rollback should undo.
@@ -81,7 +92,13 @@ pub fn last_good(history: &TypedHistory) -> Option<&str> {
     if present.first.kind == ChangeKind::Remove || (is_scaled && !present.is_bad()) {
         return None;
     }
-    releases.iter().rfind(|release| release.is_good()).map(Release::revision)
+
+    // The peer names none while some service has no result, such as after an upgrade.
+    let good = match good_before(present.first) {
+        Some(id) => releases.iter().rfind(|release| release.has(id) || release.is_presumed_good()),
+        None => releases.iter().rfind(|release| release.is_good()),
+    };
+    good.map(Release::revision)
 }
 
 #[cfg(test)]
@@ -90,13 +107,14 @@ mod tests {
 
     use super::*;
 
-    /// Parses changes of the form `KIND:STATE`. Each has its position as its revision.
+    /// Parses changes of the form `KIND:STATE` or `KIND:STATE:LAST_GOOD`. Each has its position as its revision.
     fn history(changes: &str) -> TypedHistory {
         let row = |(at, change): (usize, &str)| {
-            let (kind, state) = change.split_once(':').unwrap();
+            let parts: Vec<&str> = change.split(':').collect();
             json!({
                 "revision": at.to_string(), "at": "2026-01-01T00:00:00.000Z", "machine": "m1", "generation": 1,
-                "author": "admin", "summary": "", "kind": kind, "result": { "state": state },
+                "author": "admin", "summary": "", "kind": parts[0],
+                "result": { "state": parts[1], "last_good": parts.get(2) },
             })
         };
         let revisions: Vec<_> = changes.split_whitespace().enumerate().map(row).collect();
@@ -110,7 +128,11 @@ mod tests {
             ("deploy:succeeded deploy:failed deploy:superseded deploy:failed", Some("0")),
             ("deploy:succeeded scale:succeeded deploy:failed restart:failed scale:succeeded", Some("1")),
             ("deploy:succeeded deploy:superseded scale:failed", Some("0")),
-            ("deploy:succeeded deploy:superseded restart:succeeded deploy:open", Some("1")),
+            ("deploy:succeeded deploy:superseded restart:succeeded:0 deploy:open:2", Some("1")),
+            ("deploy:succeeded deploy:failed:0 restart:succeeded:0 deploy:failed:0", Some("0")),
+            ("deploy:succeeded deploy:failed:0 deploy:succeeded:0 deploy:failed:0", Some("0")),
+            ("deploy:succeeded deploy:superseded:0 scale:succeeded:0 deploy:failed:0", Some("0")),
+            ("deploy:succeeded deploy:failed:0 restart:succeeded:0 scale:succeeded:2", None),
             ("deploy:succeeded deploy:succeeded restart:succeeded", Some("0")),
             ("deploy:succeeded deploy:succeeded scale:succeeded", None),
             ("deploy:succeeded deploy:failed remove:succeeded", None),
