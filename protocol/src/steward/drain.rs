@@ -96,3 +96,17 @@ pub enum DrainChange {
     /// Records the end of a drain, unless it has one.
     End { id: String, end: DrainEnd },
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::codec::{decode, encode};
+
+    #[test]
+    fn the_stored_form_is_pinned() {
+        let text = include_str!("../../../compat/formats/drains-6.json");
+        let stored: serde_json::Value = serde_json::from_str(text).unwrap();
+        let drains: Drains = decode(&encode(&stored)).unwrap();
+        assert_eq!(decode::<serde_json::Value>(&encode(&drains)).unwrap(), stored);
+    }
+}

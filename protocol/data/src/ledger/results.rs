@@ -361,21 +361,8 @@ mod tests {
 
     #[test]
     fn the_stored_form_is_pinned() {
-        let stored = json!({
-            "request": {
-                "place": 6, "at": 9, "kind": "deploy", "author": "ada", "is_recorded": true, "is_whole": true,
-                "targets": {"web": {"revision": 7, "replicas": 2, "is_revised": true, "is_scaled": true}},
-                "release": {"number": 1, "fingerprint": 5},
-            },
-            "results": {
-                "ends": {"a": {
-                    "at": 10, "ending": "rolled_back", "reason": "why", "service": "web", "slot": "1", "claim": "c",
-                    "replaced_by": "b", "last_good": "g", "running_jobs": ["job"], "warnings": ["port"],
-                }},
-                "settles": ["d"],
-                "releases": 2,
-            },
-        });
+        let text = include_str!("../../../../compat/formats/change-results-6.json");
+        let stored: serde_json::Value = serde_json::from_str(text).unwrap();
         let written = Fields::of(&encode(&stored)).add_to(encode(&json!({})));
         assert_eq!(decode::<serde_json::Value>(&written).unwrap(), stored);
     }
