@@ -1,11 +1,13 @@
 //! The judge of drains. A drain has succeeded when the machine is empty, and the successor of each task that served is
-//! ready and stable. A task that no other machine can take has no successor, and causes only a warning.
+//! ready and stable. A task that no other machine can take has no successor. It causes only a warning, unless that
+//! leaves a stateless service without a working task.
 
 use super::drains::Survey;
 use super::{Reach, View};
 use crate::api::{ChangeResult, ChangeState};
 use crate::base::ids::PeerId;
 use crate::base::time::rfc3339;
+use crate::brain::volumes;
 use crate::ledger::index::ClaimEntry;
 use crate::model::{Claim, ClaimState, Health, ServiceSpec};
 use crate::steward::drain::{Blame, Drain, DrainEnd, Drains, Ending};
@@ -105,6 +107,8 @@ impl View<'_> {
 
         if !report.draining {
             Some(DrainEnd { ending: Ending::Cancelled, reason: Some("the machine was undrained".into()), ..end })
+        } else if report.remaining.is_empty() && !survey.outages.is_empty() {
+            Some(DrainEnd { ending: Ending::Failed, reason: Some(brief(&survey.outages).join("; ")), ..end })
         } else if report.remaining.is_empty() {
             Some(DrainEnd { ending: Ending::Succeeded, ..end })
         } else if report.obstacles.is_empty() {
@@ -136,19 +140,52 @@ impl View<'_> {
 
     pub(super) fn has_stable_successor(&self, claim: &Claim, spec: &ServiceSpec) -> bool {
         let has_failures = self.successors(claim).any(has_failed);
-        self.successors(claim).filter(|entry| serves(entry) && self.is_up_now(&entry.owner)).any(|entry| {
+        self.working_heirs(claim).any(|entry| {
             // The image's health check also stands in for the monitoring period.
             if spec.rollout.update.is_none() && entry.claim.health == Health::Healthy {
                 return true;
             }
 
-            // A wrong clock must not delay the drain by its offset.
+            if let Some(ready_ms) = self.brain.state().successor_ready_ms(&entry.claim.id) {
+                return self.now.ms.saturating_sub(ready_ms) >= spec.stable_after_ms();
+            }
+
+            // It was ready before the drain, so only its start is known. A wrong clock must not delay the drain.
             let started_at = entry.claim.started_at.unwrap_or(0);
             if started_at > self.now.wall.saturating_add(SKEW_MS) {
                 return !has_failures;
             }
             self.now.wall.saturating_sub(started_at) >= spec.stable_after_ms()
         })
+    }
+
+    /// The tasks that serve in the slot of a drained task. An earlier attempt counts too, as after a rollback.
+    pub(super) fn working_heirs(&self, claim: &Claim) -> impl Iterator<Item = &ClaimEntry> {
+        let (task, attempt) = (&claim.task, claim.attempt);
+        let entries = self.brain.index().slots(&task.app, &task.service).and_then(|slots| slots.get(&task.slot));
+        entries.into_iter().flatten().filter(move |entry| {
+            let is_heir = entry.claim.attempt > attempt || !self.brain.state().is_draining(&entry.owner);
+            is_heir && serves(entry) && self.is_up_now(&entry.owner)
+        })
+    }
+
+    /// Describes the outage of a service whose task no other machine can take, if none of its tasks serves.
+    pub(super) fn outage(&self, peer: &PeerId, claim: &Claim, drain: Option<&Drain>, why: &str) -> Option<String> {
+        let task = &claim.task;
+        let spec = self.owed_successor(claim, drain)?;
+
+        // A service with data on the machine is expected to be down while the machine is serviced.
+        if spec.container.mounts.has_named() || volumes::local_data_on(&self.brain.env, task, peer).is_some() {
+            return None;
+        }
+
+        let slots = self.brain.index().slots(&task.app, &task.service)?;
+        if slots.values().flatten().any(|entry| serves(entry) && self.is_up_now(&entry.owner)) {
+            return None;
+        }
+
+        let service = self.titled(&task.app.namespace, format!("{}.{}", task.app.name, task.service));
+        Some(format!("{} is empty, but {service} is down: no other machine can take it ({why})", self.name_of(peer)))
     }
 
     /// Describes how the successors of a drained task fail, if they do.

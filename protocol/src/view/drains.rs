@@ -40,6 +40,8 @@ pub(super) struct Survey {
     pub report: DrainReport,
     /// The first successor that keeps failing.
     pub blame: Option<Blame>,
+    /// The stateless services that the drain has left without a working task.
+    pub outages: Vec<String>,
     /// The warnings and the remaining steps that `status` shows, because nothing else there does.
     delays: Vec<String>,
     /// The resources that the moving tasks will take on each machine.
@@ -103,6 +105,10 @@ impl View<'_> {
                     survey.blame.get_or_insert(blame);
                 }
             }
+            survey.outages.extend(tasks.iter().find_map(|(claim, fate)| match fate {
+                Fate::Unplaceable(why) if claim.state.has_ended() => self.outage(peer, claim, drain.as_ref(), why),
+                _ => None,
+            }));
         }
         for (volume, (switch, services)) in std::mem::take(&mut survey.pauses) {
             survey.report.pauses.push(format!("the switchover of volume {volume} pauses {}", listed(services)));
@@ -138,7 +144,7 @@ impl View<'_> {
         entries.into_iter().flatten().filter(move |entry| entry.claim.attempt > attempt)
     }
 
-    /// Whether a drain has stopped a task that is still wanted, and no replacement has taken over yet.
+    /// Whether a task that is still wanted has left in a drain, and no replacement has taken over yet.
     fn is_displaced(&self, claim: &Claim, drain: Option<&Drain>) -> bool {
         let task = &claim.task;
         let is_open = |spec: &ServiceSpec| {
@@ -147,13 +153,23 @@ impl View<'_> {
             });
             spec.mode == Mode::Replicated && !is_apart(&task.slot) && !is_finished
         };
-        StopReason::of_claim(claim) == Some(StopReason::Draining)
-            && !task.app.is_framework()
-            && self.service_wanting(task).is_some_and(is_open)
-            && match self.owed_successor(claim, drain) {
-                Some(spec) => !self.has_stable_successor(claim, spec),
-                None => !self.successors(claim).any(|entry| serves(entry) || entry.claim.state > ClaimState::Running),
+        let is_drained = StopReason::of_claim(claim) == Some(StopReason::Draining);
+
+        // A rollout or a crash may end a task after the request, before the drain reaches it.
+        let is_overtaken = drain.is_some_and(|drain| drain.since > 0 && claim.ended_at >= Some(drain.since));
+        if !(is_drained || is_overtaken) || task.app.is_framework() || !self.service_wanting(task).is_some_and(is_open)
+        {
+            return false;
+        }
+
+        match self.owed_successor(claim, drain) {
+            Some(spec) => !self.has_stable_successor(claim, spec),
+            None => {
+                let has_run =
+                    self.successors(claim).any(|entry| serves(entry) || entry.claim.state > ClaimState::Running);
+                is_drained && !has_run && self.working_heirs(claim).next().is_none()
             }
+        }
     }
 
     /// `placed` counts the tasks of this service that are expected on each machine.

@@ -170,6 +170,23 @@ fn a_drain_with_a_failing_successor_keeps_the_task_fails_and_can_be_forced() {
 }
 
 #[test]
+fn a_drain_fails_if_it_takes_a_stateless_service_down() {
+    for (machines, state) in [(1, ChangeState::Failed), (2, ChangeState::Succeeded)] {
+        let mut services = web(machines as u32, &["forever"], None);
+        services[0].1.placement.max_per_machine = 1;
+        let mut cluster = TestCluster::new(7, machines);
+        cluster.deploy(APP, services);
+        cluster.wait("the tasks", 20_000, |cluster| cluster.running(APP) == machines);
+
+        drain(&mut cluster, 0);
+        cluster.wait("an empty machine", 90_000, |cluster| cluster.by_machine(APP)[0] == 0);
+        cluster.run(5_000);
+        record(&mut cluster, 0);
+        assert_eq!(result(&cluster, 0).state, state, "{machines} machines");
+    }
+}
+
+#[test]
 fn the_injected_bug_gives_up_a_working_task() {
     let (mut cluster, home) = with_bad_machine(Some(OutageBug::GiveUpHandover));
     drain(&mut cluster, home);

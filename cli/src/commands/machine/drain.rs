@@ -136,7 +136,11 @@ async fn follow(
             },
             // The machine is about to record the end. The command must not return earlier, because a shutdown may follow.
             Some(result) => is_late && result.state == ChangeState::Succeeded,
-            None => state.draining && state.remaining.is_empty(),
+            None => {
+                // An empty machine is no success if the drain has taken a service down.
+                let is_undisputed = state.result.as_ref().is_none_or(|other| other.state == ChangeState::Succeeded);
+                state.draining && state.remaining.is_empty() && is_undisputed
+            }
         };
         if has_succeeded {
             warn(&state.warnings, warned);

@@ -1,9 +1,10 @@
-//! Reads the record of a machine's drains.
+//! Reads the record of a machine's drains, and times the successors of its tasks.
 
 use super::State;
 use crate::base::codec::decode;
-use crate::base::ids::PeerId;
+use crate::base::ids::{ClaimId, PeerId};
 use crate::model::setting::{CLUSTER, Topic, key};
+use crate::model::{Claim, ClaimState};
 use crate::steward::drain::Drains;
 
 impl State {
@@ -12,6 +13,29 @@ impl State {
         let owners = self.index.reports.get(&key(Drains::NAME, CLUSTER, Drains::REPORT));
         let value = owners.and_then(|owners| owners.get(peer)).and_then(|entry| entry.value.as_deref());
         value.and_then(|value| decode(value).ok()).unwrap_or_default()
+    }
+
+    /// Notes when a task becomes ready in a slot that also has a claim on a draining machine.
+    pub(super) fn time_successor(&mut self, now_ms: u64, id: ClaimId, before: Option<&Claim>, after: Option<&Claim>) {
+        let is_ready = |claim: &&Claim| claim.state == ClaimState::Running && claim.health.serves();
+        let Some(claim) = after.filter(is_ready) else {
+            self.ready_successors.remove(&id);
+            return;
+        };
+        if claim.attempt <= 1 || before.filter(is_ready).is_some() {
+            return;
+        }
+
+        let task = &claim.task;
+        let entries = self.index.slots(&task.app, &task.service).and_then(|slots| slots.get(&task.slot));
+        if entries.into_iter().flatten().any(|entry| self.is_draining(&entry.owner)) {
+            self.ready_successors.insert(id, now_ms);
+        }
+    }
+
+    /// When this peer saw the successor of a drained task become ready, in monotonic ms.
+    pub(crate) fn successor_ready_ms(&self, id: &ClaimId) -> Option<u64> {
+        self.ready_successors.get(id).copied()
     }
 
     /// Whether a machine's working tasks stay for as long as their successors fail.

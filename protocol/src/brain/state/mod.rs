@@ -52,10 +52,10 @@ mod summaries;
 mod tokens;
 mod volumes;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::base::ids::{AppId, KeyId, PeerId};
+use crate::base::ids::{AppId, ClaimId, KeyId, PeerId};
 use crate::base::table::Table;
 use crate::ledger::floor::ProtocolFloor;
 use crate::ledger::index::{LedgerIndex, Queued, ReceivedClockReport, Stewardship};
@@ -84,6 +84,8 @@ pub(crate) struct State {
     frameworks: frameworks::Frameworks,
     confined: confined::ConfinedRuns,
     routes: Arc<routes::RouteIndex>,
+    /// Since when the successors of drained tasks have been ready, in monotonic ms. A claim has only its start time.
+    ready_successors: BTreeMap<ClaimId, u64>,
     /// The highest protocol floor of any owner.
     floor: Option<ProtocolFloor>,
     /// Documents that are open in memory, least recently used first.

@@ -251,7 +251,7 @@ impl State {
         self.index.volumes.awaited.get(volume).is_some()
     }
 
-    pub(in crate::brain) fn is_draining(&self, peer: &PeerId) -> bool {
+    pub(crate) fn is_draining(&self, peer: &PeerId) -> bool {
         self.index.machines.get(peer).is_some_and(|machine| machine.draining)
     }
 }
