@@ -10,10 +10,11 @@ use crate::output::report;
 /// Removes the fields that the connected peer would refuse, although its release accepted the app file. It asks the peer
 /// only if the spec has any.
 pub async fn adapt(client: &Client, spec: &mut AppSpec) -> Result<(), Error> {
-    // Such a peer treats these services as jobs anyway.
-    let has_stated_job = spec.services.values().any(|service| service.is_stated_job());
-    if has_stated_job && client.version().await?["protocol"].as_u64() < Some(PROTOCOL_V6.into()) {
-        spec.services.values_mut().for_each(|service| service.set_stated_job(false));
+    // A current peer takes an unmarked server for the job of an older client. An older peer treats both as jobs.
+    *spec = spec.clone().with_servers_marked();
+    let has_marks = spec.services.values().any(|service| service.is_stated_job() || service.is_ending_server());
+    if has_marks && client.version().await?["protocol"].as_u64() < Some(PROTOCOL_V6.into()) {
+        spec.remove_kind_marks();
     }
 
     let older = for_protocol_3(spec.clone());

@@ -74,7 +74,7 @@ pub async fn deploy(
     _: Options<NoOptions>,
     Received(body, slot): Received<SecretDeployBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    let SecretDeployBody { change, spec, secrets, services, .. } = body;
+    let SecretDeployBody { change, mut spec, secrets, services, .. } = body;
     let secrets: Result<Secrets, Problem> =
         secrets.into_iter().map(|(name, body)| Ok((name, value_of(&body)?))).collect();
     let secrets = secrets?;
@@ -82,6 +82,7 @@ pub async fn deploy(
     if !serde_json::to_vec(&spec).is_ok_and(|json| json.len() <= BODY_BYTES_MAX) {
         return Err(extract::too_large(BODY_BYTES_MAX).at("spec"));
     }
+    keep_jobs(&api, &app, &mut spec).await?;
     let is_large = secrets.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > BODY_BYTES_MAX;
     let work = deploy_services(api, app, DeployBody { change, spec, resolve: false, asked: true }, secrets, services);
     if !is_large {
@@ -94,6 +95,22 @@ pub async fn deploy(
         work.await
     };
     background::spawn(work.in_current_span()).await.map_err(|_| Problem::going_down())?
+}
+
+/// Keeps the jobs of a client that cannot state a job mode from becoming servers. A deployed server stays one.
+pub(super) async fn keep_jobs(api: &Shared, app: &str, spec: &mut AppSpec) -> Result<(), Problem> {
+    let possible = spec.possible_jobs();
+    if possible.is_empty() {
+        return Ok(());
+    }
+
+    let app = app.to_string();
+    let deployed = api.read(move |view| view.app_spec(&app)).await?.unwrap_or_default();
+    for name in possible {
+        let is_server = deployed.services.get(&name).is_some_and(|service| service.is_ending_server());
+        spec.services.entry(name).and_modify(|service| service.set_stated_job(!is_server));
+    }
+    Ok(())
 }
 
 /// The name and the size of each secret.

@@ -76,8 +76,9 @@ pub async fn deploy(
     api: Shared,
     Segment(app): Segment,
     _: Options<NoOptions>,
-    extract::Json(body): extract::Json<DeployBody>,
+    extract::Json(mut body): extract::Json<DeployBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
+    admission::keep_jobs(&api, &app, &mut body.spec).await?;
     deploy_with(api, app, body, Secrets::new()).await
 }
 

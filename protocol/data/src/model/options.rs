@@ -71,7 +71,7 @@ pub struct ServiceOptions {
     /// The kinds of findings that `rialto check` does not report for the service.
     #[serde(skip_serializing_if = "is_default")]
     pub accept: BTreeSet<String>,
-    /// Marks a server with `restart: no` or `on-failure`. The peer that admits a deploy sets it.
+    /// Marks a server with `restart: no` or `on-failure`. The CLI and the peer that admits a deploy set it.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(skip)]
     pub(crate) server: bool,

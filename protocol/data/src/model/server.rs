@@ -4,6 +4,9 @@
 //! services of its app, so the peer that admits a deploy marks the servers. A service without the mark is a job, as it
 //! is for peers before protocol 6.
 //!
+//! A client before protocol 6 does not state a job mode, so its job can look like a server. A newer client therefore
+//! marks its servers itself, and the API keeps the unmarked services of a spec as jobs.
+//!
 //! # Invariants
 //!
 //! - The validity of a spec never depends on the mark of a server, because the admission sets it after the validation.
@@ -92,6 +95,26 @@ impl AppSpec {
         self
     }
 
+    /// Removes the marks of servers and jobs, which a peer before protocol 6 refuses.
+    #[doc(hidden)]
+    pub fn remove_kind_marks(&mut self) {
+        for service in self.services.values_mut() {
+            service.set_server(false);
+            service.set_stated_job(false);
+        }
+    }
+
+    /// The services that would count as servers, although the client has not marked them and they may be jobs.
+    #[doc(hidden)]
+    pub fn possible_jobs(&self) -> Vec<String> {
+        let may_be_job = |name: &str, service: &ServiceSpec| {
+            let is_evident = service.options().server || service.gets_requests() || service.rollout.update.is_some();
+            service.may_end() && !is_evident && self.serves(name, service)
+        };
+        let possible = self.services.iter().filter(|(name, service)| may_be_job(name, service));
+        possible.map(|(name, _)| name.clone()).collect()
+    }
+
     /// Clears [`ServiceSpec::is_stated_job`] where a service is a job anyway. Most jobs thus need no newer protocol.
     #[doc(hidden)]
     pub fn forget_evident_jobs(&mut self) {
@@ -149,6 +172,17 @@ mod tests {
             let main = &marked.services["main"];
             assert_eq!((main.is_batch(), main.revision()), (is_job, revision), "{what}");
             assert!(main.finishes(Some(0)), "{what}");
+        }
+    }
+
+    #[test]
+    fn an_unmarked_service_with_a_port_may_be_a_job() {
+        let mut updated = web();
+        updated.rollout.update = Some(crate::model::Pace::default());
+
+        assert_eq!(app(web(), None).possible_jobs(), ["main"]);
+        for spec in [app(web(), None).with_servers_marked(), app(updated, None), app(worker(), None)] {
+            assert_eq!(spec.possible_jobs(), [""; 0]);
         }
     }
 
