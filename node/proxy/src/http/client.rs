@@ -7,16 +7,20 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 use hyper::server::conn::http1;
-use hyper::{Request, Response};
+use hyper::{Request, Response, Version};
 use hyper_util::rt::TokioIo;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::server::TlsStream;
 
 use super::framing::Framing;
 use super::response::{Outgoing, Record, Refusal};
@@ -25,8 +29,22 @@ use super::tunnel::Tunnel;
 use super::upload::Source;
 use super::{Accepted, MAX_HEAD, Worker, headers, http2, request};
 
-pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
+/// A client's connection, with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Unpin {
+    fn socket(&self) -> &TcpStream;
+}
+
+impl Stream for TcpStream {
+    fn socket(&self) -> &TcpStream {
+        self
+    }
+}
+
+impl Stream for Box<TlsStream<TcpStream>> {
+    fn socket(&self) -> &TcpStream {
+        self.get_ref().0
+    }
+}
 
 /// The state that a connection shares with its requests.
 pub(super) struct Client {
@@ -40,6 +58,10 @@ pub(super) struct Client {
     pub large_uploads: Rc<Cell<u32>>,
     /// Whether it may have private connections to tasks. Other clients skip the search for them.
     pub owns_connections: Cell<bool>,
+    /// Whether the last request was of HTTP/1.0, which has no chunks.
+    pub lacks_chunks: Cell<bool>,
+    /// See [`Client::reset_at_end`].
+    resets_at_end: Cell<bool>,
     /// Whether the client has read from a full socket since the last check.
     has_read: Cell<bool>,
     stream: RefCell<Box<dyn Stream>>,
@@ -74,6 +96,8 @@ pub(super) async fn serve(worker: Rc<Worker>, stream: Box<dyn Stream>, accepted:
         tunnel: Cell::default(),
         large_uploads: Rc::default(),
         owns_connections: Cell::default(),
+        lacks_chunks: Cell::default(),
+        resets_at_end: Cell::default(),
         has_read: Cell::default(),
         stream: RefCell::new(stream),
         unused: RefCell::default(),
@@ -91,6 +115,9 @@ pub(super) async fn serve(worker: Rc<Worker>, stream: Box<dyn Stream>, accepted:
     }
     if let Some(tunnel) = client.tunnel.take() {
         Box::pin(tunnel.run(Wire(client.clone()))).await;
+    }
+    if client.resets_at_end.get() {
+        return;
     }
     let closing = client.worker.proxy.limits.closing;
     let _ = Box::pin(timeout(closing, close(Wire(client), last_words))).await;
@@ -139,6 +166,15 @@ impl Client {
     pub fn end_request(&self) {
         self.open.set(self.open.get() - 1);
         self.restart_clock();
+    }
+
+    /// Sets whether the connection ends with a reset, even if this process is killed. That is necessary while the client
+    /// would take an orderly close for the end of the data.
+    pub fn reset_at_end(&self, resets: bool) {
+        if self.resets_at_end.replace(resets) != resets {
+            let stream = self.stream.borrow();
+            let _ = SockRef::from(stream.socket()).set_linger(resets.then_some(Duration::ZERO));
+        }
     }
 
     pub fn restart_clock(&self) {
@@ -235,6 +271,8 @@ impl hyper::service::Service<Request<Incoming>> for Wire {
     type Future = LocalBoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
+        self.0.lacks_chunks.set(request.version() == Version::HTTP_10);
+        self.0.reset_at_end(false);
         Box::pin(request::handle(Record::new(self.0.clone()), request.map(Source::Http1)))
     }
 }
@@ -284,6 +322,8 @@ impl AsyncWrite for Wire {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // The HTTP server shuts the stream down only after a complete response.
+        self.0.reset_at_end(false);
         self.0.write(|stream| stream.poll_shutdown(cx))
     }
 }

@@ -119,6 +119,16 @@ impl Link {
         is_suspect && self.silence(backend.timeout * 4).is_some()
     }
 
+    /// Whether the connection has failed. A read after a failed write shows an orderly end.
+    pub fn has_failed(&self) -> bool {
+        self.0.is_closed_in_order.get() == Some(false)
+    }
+
+    /// Sets whether the connection ends with a reset, even if this process is killed.
+    pub fn reset_at_end(&self, resets: bool) {
+        let _ = SockRef::from(&*self.0.stream.borrow()).set_linger(resets.then_some(Duration::ZERO));
+    }
+
     pub fn closed(&self, is_in_order: bool) {
         self.0.is_closed_in_order.set(self.0.is_closed_in_order.get().or(Some(is_in_order)));
     }

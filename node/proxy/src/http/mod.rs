@@ -44,11 +44,11 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
 use hyper::header::HeaderValue;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+pub use self::client::Stream;
 pub use self::passthrough::Passage;
 use self::pool::Pools;
 use self::routes::Routes;
@@ -219,7 +219,7 @@ impl Worker {
     /// Serves a connection to its end, including a WebSocket and a lingering close.
     ///
     /// The caller sets `TCP_NODELAY` and keepalive, and limits the number of connections.
-    pub async fn serve<S: AsyncRead + AsyncWrite + Unpin + 'static>(self: Rc<Self>, stream: S, accepted: Accepted) {
+    pub async fn serve<S: Stream + 'static>(self: Rc<Self>, stream: S, accepted: Accepted) {
         client::serve(self, Box::new(stream), accepted).await;
     }
 

@@ -209,7 +209,14 @@ impl Record {
         if self.status.is_none() {
             self.count(response.status().as_u16());
         }
-        response.map(|content| Outgoing { content, record: self, failure: None })
+        let response = response.map(|content| Outgoing { content, record: self, failure: None });
+
+        // Only the end of the connection marks the end of such a body.
+        let body = response.body();
+        if body.client().lacks_chunks.get() && body.size_hint().exact().is_none() {
+            body.client().reset_at_end(true);
+        }
+        response
     }
 
     /// Keeps the request out of the counters and the log.

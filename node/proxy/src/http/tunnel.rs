@@ -33,7 +33,11 @@ pub(super) struct Tunnel {
 
 impl Tunnel {
     /// Copies both directions until the task closes, either side fails, the silence is too long, or the task must stop.
+    /// Every end but the first resets both connections.
     pub async fn run(mut self, wire: Wire) {
+        wire.0.reset_at_end(true);
+        self.link.reset_at_end(true);
+
         let stall = wire.0.worker.proxy.limits.stall;
         let moved = Cell::new(Instant::now());
         let idle_timeout = Cell::new(self.idle_timeout);
@@ -55,10 +59,14 @@ impl Tunnel {
                 sleep(TICK).await;
             }
         };
-        tokio::select! {
-            _ = up => {}
-            _ = down => {}
-            () = silence => {}
+        let has_task_closed = tokio::select! {
+            _ = up => false,
+            copied = down => copied.is_ok(),
+            () = silence => false,
+        };
+        if has_task_closed && !self.link.has_failed() {
+            wire.0.reset_at_end(false);
+            self.link.reset_at_end(false);
         }
     }
 }

@@ -44,6 +44,28 @@ async fn large_bodies_and_early_responses_arrive_whole() {
 }
 
 #[tokio::test(flavor = "local")]
+async fn a_stream_that_only_its_connection_ends_is_reset_when_it_is_cut() {
+    let task = Manual::new();
+    let front = Front::new([route("a.test", &[task.1])]);
+    let upgrade = get_with("a.test", "Connection: upgrade\r\nUpgrade: websocket\r\n");
+    for (request, status) in [(upgrade.as_str(), "101 Yes"), ("GET / HTTP/1.0\r\nHost: a.test\r\n\r\n", "200 OK")] {
+        for is_cut in [false, true] {
+            let mut client = front.send(request).await;
+            let (mut peer, _) = task.request().await;
+            peer.write(format!("HTTP/1.1 {status}\r\n\r\nrow\n")).await;
+            assert!(client.read_until("row\n").await.ends_with("row\n"), "{status}");
+
+            if is_cut {
+                peer.0.get_ref().set_zero_linger().unwrap();
+            }
+            drop(peer);
+            let end = soon(client.0.read(&mut [0; 1])).await.map_err(|error| error.kind());
+            assert_eq!(end, if is_cut { Err(std::io::ErrorKind::ConnectionReset) } else { Ok(0) }, "{status}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "local")]
 async fn a_websocket_is_a_tunnel_and_no_other_http_is() {
     let task = Manual::new();
     let front = Front::new([route("a.test", &[task.1])]);

@@ -196,7 +196,7 @@ async fn a_balancer_needs_no_host_for_its_check_and_no_server_name_for_a_site() 
     let nameless = listen(move |peer| {
         let client = peer.0.get_ref().peer_addr().unwrap();
         let tls = Some(Tls { server_name: None, is_h2: false });
-        worker.clone().serve(peer.0, Accepted { client, tls, https_port: Some(443) })
+        worker.clone().serve(peer.0.into_inner(), Accepted { client, tls, https_port: Some(443) })
     });
     for address in [front.listen(None, Some(443)), nameless] {
         let hostless = ["OPTIONS /.rialto/health HTTP/1.0\r\n\r\n".into(), "OPTIONS * HTTP/1.1\r\n\r\n".into()];
