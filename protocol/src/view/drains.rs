@@ -153,10 +153,12 @@ impl View<'_> {
             });
             spec.mode == Mode::Replicated && !is_apart(&task.slot) && !is_finished
         };
-        let is_drained = StopReason::of_claim(claim) == Some(StopReason::Draining);
+        let why = StopReason::of_claim(claim);
+        let is_drained = why == Some(StopReason::Draining);
 
-        // A rollout or a crash may end a task after the request, before the drain reaches it.
-        let is_overtaken = drain.is_some_and(|drain| drain.since > 0 && claim.ended_at >= Some(drain.since));
+        // A rollout may stop a task after the request, before the drain reaches it.
+        let is_recent = drain.is_some_and(|drain| drain.since > 0 && claim.ended_at >= Some(drain.since));
+        let is_overtaken = is_recent && claim.state == ClaimState::Stopped && why != Some(StopReason::Unhealthy);
         if !(is_drained || is_overtaken) || task.app.is_framework() || !self.service_wanting(task).is_some_and(is_open)
         {
             return false;
