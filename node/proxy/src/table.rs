@@ -149,12 +149,23 @@ pub struct Backend {
     pub timeout_ms: u64,
     /// The address from which the proxy connects. By default the kernel chooses it.
     pub source: Option<Ipv4Addr>,
+    /// The task's own port for a pass-through. The default is the route's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub passthrough_port: Option<u16>,
 }
 
 impl Backend {
     /// A backend with the default weight and timeout.
     pub fn new(address: SocketAddr) -> Self {
-        Self { address, task: String::new(), revision: String::new(), weight: 1, timeout_ms: 500, source: None }
+        Self {
+            address,
+            task: String::new(),
+            revision: String::new(),
+            weight: 1,
+            timeout_ms: 500,
+            source: None,
+            passthrough_port: None,
+        }
     }
 }
 

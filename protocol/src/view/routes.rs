@@ -90,6 +90,8 @@ pub struct RouteBackend {
     /// The task's share of the requests, relative to the route's other backends. With 0, the task is in another
     /// site, and gets requests only while no near task takes them.
     pub weight: u32,
+    /// The task's own port for the route's pass-through.
+    pub passthrough_port: Option<u16>,
 }
 
 impl<'a> View<'a> {
@@ -121,7 +123,9 @@ impl<'a> View<'a> {
             for route in &service.options().routes {
                 let (host, refusal) = self.route_verdict(app, name, route);
                 let backend = |task: &(&ClaimEntry, IpAddr)| {
-                    self.backend(task, service.route_port_at(route, task.0.claim.revision)?, &weights)
+                    let revision = task.0.claim.revision;
+                    let backend = self.backend(task, service.route_port_at(route, revision)?, &weights)?;
+                    Some(RouteBackend { passthrough_port: service.passthrough_port_at(route, revision), ..backend })
                 };
                 let is_forwarded = refusal.is_none() && route.redirect.is_none();
                 let backends = tasks.iter().filter(|_| is_forwarded).filter_map(backend).collect();
@@ -150,6 +154,7 @@ impl<'a> View<'a> {
             round_trip_ms: self.round_trip_ms(&entry.owner),
             revision: entry.claim.revision,
             weight: weights.get(&entry.claim.id).copied().unwrap_or(0),
+            passthrough_port: None,
         })
     }
 

@@ -106,6 +106,28 @@ fn a_host_that_passes_through_has_one_route_and_no_certificate() {
 }
 
 #[test]
+fn a_pass_through_leads_to_the_port_of_each_revision() {
+    let mut cluster = cluster();
+    let version = |port: u16| {
+        let mut web =
+            with_route_keys(routed(2, 80, &[("a.test", "/")]), &format!(r#""passthrough":{{"port":{port}}}"#));
+        web.environment.insert("LISTEN".into(), port.to_string());
+        web.rollout.canary = 1;
+        web
+    };
+    let ports = |cluster: &TestCluster| {
+        let mut all: Vec<u16> = only_route(cluster).backends.iter().filter_map(|one| one.passthrough_port).collect();
+        all.sort_unstable();
+        all
+    };
+
+    deploy(&mut cluster, "default/shop/web", version(443)).unwrap();
+    cluster.wait("both tasks", 30_000, |cluster| ports(cluster) == [443, 443]);
+    deploy(&mut cluster, "default/shop/web", version(8443)).unwrap();
+    cluster.wait("the canary", 60_000, |cluster| ports(cluster) == [443, 8443]);
+}
+
+#[test]
 fn forward_authentication_asks_some_tasks_of_its_own_namespace() {
     let mut cluster = cluster();
     let asking = r#""forward_auth":{"app":"sso","service":"gate","port":9000,"path":"/"}"#;

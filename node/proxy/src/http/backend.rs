@@ -24,6 +24,7 @@ pub(super) struct Backend {
     /// The silence after which the task's machine counts as dead.
     pub timeout: Duration,
     pub source: Option<std::net::Ipv4Addr>,
+    pub passthrough_port: Option<u16>,
 }
 
 impl Backend {

@@ -65,7 +65,7 @@ impl Passage {
                 tried.push(backend.task.id);
                 let is_last = tried.len() >= route.backends.all.len();
                 let patience = if is_last { backend.patience() } else { backend.timeout };
-                let address = SocketAddr::new(backend.task.address.ip(), port);
+                let address = SocketAddr::new(backend.task.address.ip(), backend.passthrough_port.unwrap_or(port));
                 match timeout(patience, link::dial(address, backend.source)).await {
                     Ok(Ok(task)) => {
                         backend.task.answered();

@@ -150,7 +150,7 @@ impl Routes {
     ) -> Route {
         let tls_host = rules.backend_tls.then(|| rules.host.clone());
         let mut backends = Backends::default();
-        for table::Backend { address, task, revision, weight, timeout_ms, source } in
+        for table::Backend { address, task, revision, weight, timeout_ms, source, passthrough_port } in
             std::mem::take(&mut rules.backends)
         {
             let new = || Arc::new(Task::new(address, tls_host.clone()));
@@ -162,6 +162,7 @@ impl Routes {
                 weight: weight.into(),
                 timeout: Duration::from_millis(timeout_ms.clamp(20, 60_000)),
                 source,
+                passthrough_port,
             });
         }
         let users = rules.auth.as_ref().and_then(|auth| match &auth.shared {

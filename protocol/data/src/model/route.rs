@@ -143,7 +143,7 @@ pub struct RouteHistory {
     pub earlier_ports: Vec<(u64, u16)>,
 }
 
-/// The histories of a service's routes, by [`Route::address`].
+/// The histories of a service's routes, by [`Route::address`] and [`Route::passthrough_key`].
 pub(crate) type Histories = BTreeMap<String, RouteHistory>;
 
 /// The cluster's settings for all routes.
@@ -221,6 +221,12 @@ impl Route {
     #[doc(hidden)]
     pub fn address(&self) -> String {
         format!("{}{}", self.host, self.path.trim_end_matches('/'))
+    }
+
+    /// The key of the history that has the earlier ports of the route's pass-through. No address has a space.
+    #[doc(hidden)]
+    pub fn passthrough_key(&self) -> String {
+        format!("passthrough {}", self.address())
     }
 
     /// Validates the route by itself. Returns the key in an app file and an error message.
@@ -311,9 +317,19 @@ impl ServiceSpec {
     /// Like [`ServiceSpec::route_port`], for the tasks of any revision.
     #[doc(hidden)]
     pub fn route_port_at(&self, route: &Route, revision: u64) -> Option<u16> {
-        let history = self.options().route_history.get(&route.address());
-        let earlier = history.and_then(|history| history.earlier_ports.iter().find(|(of, _)| *of == revision));
-        earlier.map(|(_, port)| *port).or_else(|| self.route_port(route))
+        self.earlier_port(&route.address(), revision).or_else(|| self.route_port(route))
+    }
+
+    /// The container port of a route's pass-through, for the tasks of any revision.
+    #[doc(hidden)]
+    pub fn passthrough_port_at(&self, route: &Route, revision: u64) -> Option<u16> {
+        let stated = route.passthrough?.port;
+        Some(self.earlier_port(&route.passthrough_key(), revision).unwrap_or(stated))
+    }
+
+    fn earlier_port(&self, key: &str, revision: u64) -> Option<u16> {
+        let history = self.options().route_history.get(key)?;
+        history.earlier_ports.iter().find(|(of, _)| *of == revision).map(|(_, port)| *port)
     }
 
     /// The port of the routes that name none, or an error message.

@@ -165,13 +165,27 @@ pub(in crate::brain) fn with_route_histories(env: &Env, app: &AppId, mut spec: A
 
 /// Like [`with_route_histories`], for one service.
 pub(in crate::brain) fn set_route_histories(env: &Env, app: &AppId, name: &str, service: &mut ServiceSpec) {
+    // The new revision's ports are the stated ones, whatever history the spec has brought along.
     let mut options = service.options().clone();
-    let histories = options.routes.iter().map(|route| {
+    options.route_history.clear();
+    service.set_options(options.clone());
+
+    for route in &options.routes {
+        let earlier = |key: &str, port_at: PortAt| {
+            earlier_ports(env, (app, name, &*service), route, key, port_at).unwrap_or_default()
+        };
+
         let (host_since, path_since) = ages(env, app, name, route);
-        let earlier_ports = earlier_ports(env, app, name, service, route).unwrap_or_default();
-        (route.address(), RouteHistory { host_since, path_since, earlier_ports })
-    });
-    options.route_history = histories.collect();
+        let earlier_ports = earlier(&route.address(), ServiceSpec::route_port_at);
+        options.route_history.insert(route.address(), RouteHistory { host_since, path_since, earlier_ports });
+
+        // Older peers do not look for this entry.
+        let earlier_ports = earlier(&route.passthrough_key(), ServiceSpec::passthrough_port_at);
+        if !earlier_ports.is_empty() {
+            let history = RouteHistory { earlier_ports, ..RouteHistory::default() };
+            options.route_history.insert(route.passthrough_key(), history);
+        }
+    }
     service.set_options(options);
 }
 
@@ -187,20 +201,31 @@ fn ages(env: &Env, app: &AppId, service: &str, route: &Route) -> (u64, u64) {
     (own.map(|one| one.host_since).min().unwrap_or(now), same.map(|one| one.path_since).min().unwrap_or(now))
 }
 
+/// Finds one of a route's ports in a revision.
+type PortAt = fn(&ServiceSpec, &Route, u64) -> Option<u16>;
+
 /// The revisions that may still have tasks after a deploy, and in which a route has another port than in `service`.
-fn earlier_ports(env: &Env, app: &AppId, name: &str, service: &ServiceSpec, route: &Route) -> Option<Vec<(u64, u16)>> {
+/// `key` names the history of that port.
+fn earlier_ports(
+    env: &Env,
+    (app, name, service): (&AppId, &str, &ServiceSpec),
+    route: &Route,
+    key: &str,
+    port_at: PortAt,
+) -> Option<Vec<(u64, u16)>> {
     let document = env.state.documents().get(app)?;
     let (old, old_revision) = (document.spec.services.get(name)?, *document.revisions.get(name)?);
     let old_route = old.options().routes.iter().find(|old| (&old.host, &old.path) == (&route.host, &route.path))?;
-    let (revision, port) = (service.revision(), service.route_port(route)?);
-    if (revision, Some(port)) == (old_revision, old.route_port(old_route)) {
+    let revision = service.revision();
+    let port = port_at(service, route, revision)?;
+    if (revision, Some(port)) == (old_revision, port_at(old, old_route, old_revision)) {
         // A deploy of the same file must change nothing.
-        return Some(old.options().route_history.get(&route.address())?.earlier_ports.clone());
+        return Some(old.options().route_history.get(key)?.earlier_ports.clone());
     }
     let claims = env.state.index().slots(app, name).into_iter().flat_map(|slots| slots.values().flatten());
     let live: BTreeSet<u64> =
         claims.filter(|entry| !entry.claim.state.has_ended()).map(|entry| entry.claim.revision).collect();
     let earlier = [old_revision].into_iter().chain(live.into_iter().filter(|other| *other != old_revision));
-    let ports = earlier.filter_map(|other| Some((other, old.route_port_at(old_route, other)?)));
+    let ports = earlier.filter_map(|other| Some((other, port_at(old, old_route, other)?)));
     Some(ports.filter(|earlier| earlier.0 != revision && earlier.1 != port).take(EARLIER_PORTS_MAX).collect())
 }

@@ -212,9 +212,8 @@ impl State {
         let service = self.routes.apps.get(&claim.task.app).and_then(|spec| spec.services.get(&claim.task.service));
         let Some(service) = service else { return Vec::new() };
         // A task behind a pass-through need not speak plain HTTP.
-        let port_of = |route: &Route| match route.passthrough {
-            Some(passthrough) => Some(passthrough.port),
-            None => service.route_port_at(route, claim.revision),
+        let port_of = |route: &Route| {
+            service.passthrough_port_at(route, claim.revision).or_else(|| service.route_port_at(route, claim.revision))
         };
         let ports = service.options().routes.iter().filter_map(port_of);
         ports.filter_map(|port| claim.listening_port(port)).collect()

@@ -106,6 +106,7 @@ fn headers(stated: BTreeMap<String, String>) -> BTreeMap<String, Option<String>>
 
 fn backend(task: &RouteBackend, source: Source) -> Backend {
     let mut backend = Backend::new(task.address);
+    backend.passthrough_port = task.passthrough_port;
     backend.source = source.towards(task.address.ip());
     (backend.task, backend.revision, backend.weight) = (task.claim.hex(), task.revision.to_string(), task.weight);
     backend.timeout_ms = wait_ms(backend.timeout_ms, SILENT_ROUND_TRIPS, task.round_trip_ms).min(SILENT_MS_MAX);
