@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::plan::{Conditions, blocking_dependency};
 use super::service_state::ServiceState;
 use super::{Steward, StewardedApp};
+use crate::base::codec::encode;
 use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::ResultBug;
 use crate::base::time::Now;
@@ -24,6 +25,8 @@ use crate::steward::judge::{Case, Facts, Timers, Verdict, Waiting, judge};
 
 /// The maximum number of ends in one note, so that it fits in a record.
 const ENDS_MAX: usize = 8;
+/// A note of this size takes no further end, in bytes.
+const FULL_BYTES: usize = 64 << 10;
 /// A look takes time for each task, so the pause after it grows by 1 ms for this many. A small change has no pause.
 const TASKS_PER_MS: u64 = 10;
 const UNPACED_TASKS_MAX: u64 = 100;
@@ -73,7 +76,7 @@ impl Steward {
                 Verdict::Ended(end) => drop(ends.insert(id.clone(), end)),
             }
             // The note wakes the steward again for the rest.
-            if ends.len() == ENDS_MAX {
+            if ends.len() == ENDS_MAX || encode(&ends).len() >= FULL_BYTES {
                 break;
             }
         }

@@ -5,7 +5,7 @@ use crate::base::ids::AppId;
 use crate::ledger::index::ClaimEntry;
 use crate::model::health::{HealthCheck, HealthTest};
 use crate::model::rollout::Phase;
-use crate::model::{AppSpec, Claim, ClaimState, Health, Restart, RolloutRequest};
+use crate::model::{AppSpec, Claim, ClaimState, Health, PortSpec, Restart, RolloutRequest};
 
 /// The time of the change. All clocks agree.
 const ASKED: u64 = 1_000_000;
@@ -241,7 +241,7 @@ fn an_outcome_counts_only_under_a_policy_that_would_produce_it() {
 #[test]
 fn a_failed_successor_does_not_finish_a_server_that_works() {
     let mut scene = Scene::new(Restart::No);
-    scene.web().ports = vec![crate::model::PortSpec { container: 80, ..Default::default() }];
+    scene.web().ports = vec![PortSpec { container: 80, ..PortSpec::default() }];
     scene.document.spec = Arc::new(AppSpec::clone(&scene.document.spec).with_servers_marked());
     scene.set(1, 2, ClaimState::Running, None).health = Health::Healthy;
     scene.set(2, 2, ClaimState::Exited, Some(1));
