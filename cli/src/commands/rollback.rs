@@ -52,7 +52,7 @@ async fn change(client: &Client, name: Name<'_>, rollback: &Rollback, id: Change
     let history = client.typed_history(app, to.is_some()).await?.data;
     let revision = match to {
         Some(to) => named(&history, to)?,
-        None => before_the_last(&history)?,
+        None => before_the_last(&history, has_stopped_service(client, app).await?)?,
     };
     preview::confirm(client, rollback, &history, revision).await?;
     let changed = client.rollback(app, revision, id).await.map_err(|error| unconfirmed(error, id))?.data;
@@ -64,6 +64,12 @@ async fn change(client: &Client, name: Name<'_>, rollback: &Rollback, id: Change
         unpinned_steps(&current.data.spec).iter().for_each(|note| report(format!("note: {}", one_line(note))));
     }
     Ok(changed)
+}
+
+/// Whether a service of the app has no replicas. A removed app has no services.
+async fn has_stopped_service(client: &Client, app: &str) -> Result<bool, Failure> {
+    let spec = super::deploy::deployed_spec(client, app).await?;
+    Ok(spec.is_some_and(|spec| spec.services.values().any(|service| service.replicas == 0)))
 }
 
 /// Notes on the images of `pre_start` steps. A revision has only their names, so a rollback restores no earlier build.
@@ -114,14 +120,14 @@ fn changes(history: &TypedHistory) -> impl Iterator<Item = &TypedRevision> {
 
 /// Finds the last good release, or else the revision before the app's last change. Fails if concurrent changes make
 /// that ambiguous.
-fn before_the_last(history: &TypedHistory) -> Result<&str, Failure> {
+fn before_the_last(history: &TypedHistory, is_stopped: bool) -> Result<&str, Failure> {
     let app = &history.app;
     if !history.conflicts.is_empty() {
         let message = format!("{app} has conflicting concurrent changes, so its previous revision is ambiguous");
         return Err(Failure::new(Exit::Refused, message)
             .hint(format!("list the revisions with `rialto history {app}` and choose one with --revision")));
     }
-    if let Some(revision) = last_good::last_good(history) {
+    if let Some(revision) = last_good::last_good(history, is_stopped) {
         return Ok(revision);
     }
 
@@ -206,7 +212,7 @@ mod tests {
         ] {
             for is_released in [false, true] {
                 let history = history(revisions, conflicts, is_released);
-                let found = before_the_last(&history).map_err(|failure| failure.exit);
+                let found = before_the_last(&history, false).map_err(|failure| failure.exit);
                 assert_eq!(found, before, "{revisions}, released: {is_released}");
             }
         }

@@ -46,10 +46,11 @@ impl<'a> Release<'a> {
         self.is_presumed_good() || state(self.first) == Some(ChangeState::Succeeded) || has_recovered
     }
 
-    /// Whether the release has failed or is unfinished, so that it is what a rollback should undo.
-    fn is_bad(&self) -> bool {
+    /// Whether the release has failed or is unfinished, so that it is what a rollback should undo. A scaling that has
+    /// cut it short decides in its place, but a stop succeeds with any release.
+    fn is_bad(&self, is_stopped: bool) -> bool {
         let is_cut_short = matches!(state(self.first), Some(ChangeState::Superseded | ChangeState::Cancelled));
-        !self.is_good() && (!is_cut_short || self.is_followed_by(ChangeState::Failed))
+        !self.is_good() && (!is_cut_short || is_stopped || self.is_followed_by(ChangeState::Failed))
     }
 
     /// The revision that has the release with its last replica counts.
@@ -60,8 +61,8 @@ impl<'a> Release<'a> {
 }
 
 /// The revision of the last good release before the present one. `None` if there is none, or if the rollback undoes
-/// a removal or the scaling of a release that works.
-pub fn last_good(history: &TypedHistory) -> Option<&str> {
+/// a removal or the scaling of a release that works. `is_stopped` tells whether a service has no replicas now.
+pub fn last_good(history: &TypedHistory, is_stopped: bool) -> Option<&str> {
     let mut releases: Vec<Release<'_>> = Vec::new();
     for change in &history.revisions {
         if matches!(change.kind, ChangeKind::Scale | ChangeKind::Restart) {
@@ -89,7 +90,7 @@ pub fn last_good(history: &TypedHistory) -> Option<&str> {
         is_scaled = present.later.iter().any(|change| change.kind == ChangeKind::Scale);
     }
 
-    if present.first.kind == ChangeKind::Remove || (is_scaled && !present.is_bad()) {
+    if present.first.kind == ChangeKind::Remove || (is_scaled && !present.is_bad(is_stopped)) {
         return None;
     }
 
@@ -138,7 +139,17 @@ mod tests {
             ("deploy:succeeded deploy:failed remove:succeeded", None),
             ("deploy:failed deploy:failed", None),
         ] {
-            assert_eq!(last_good(&history(changes)), expected, "{changes}");
+            assert_eq!(last_good(&history(changes), false), expected, "{changes}");
         }
+    }
+
+    #[test]
+    fn a_stop_does_not_speak_for_the_release_that_it_has_cut_short() {
+        let cut_short = history("deploy:succeeded deploy:superseded:0 scale:succeeded:0");
+        assert_eq!(last_good(&cut_short, true), Some("0"));
+        assert_eq!(last_good(&cut_short, false), None);
+
+        let proven = history("deploy:succeeded deploy:succeeded:0 scale:succeeded:1");
+        assert_eq!(last_good(&proven, true), None);
     }
 }
