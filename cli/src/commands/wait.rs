@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use rialto_client::{Client, Error, Wait as Until};
+use rialto_client::{Client, Error, Wait as Until, new_change};
 use rialto_protocol::api::{ChangeState, ErrorCode, SLEEPING, TaskRow, has_ended, present};
 use rialto_protocol::model::AppSpec;
 use serde_json::json;
@@ -157,9 +157,10 @@ fn unstarted_jobs(spec: &AppSpec, rows: &[TaskRow]) -> Vec<String> {
 
 /// Waits until the present revision of these jobs has started or failed. An older peer cannot tell.
 async fn until_started(client: &Client, app: &str, jobs: &[String], deadline: &Deadline) -> Result<(), Failure> {
+    let watch = new_change();
     loop {
-        let result = match retry(async || client.app_result(app, jobs, deadline.left().min(EXPLAIN_AFTER)).await).await
-        {
+        let at_most = deadline.left().min(EXPLAIN_AFTER);
+        let result = match retry(async || client.app_result(app, jobs, watch, at_most).await).await {
             Err(error) if error.is_unknown_route() => return Ok(()),
             answer => answer?.data,
         };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rialto_protocol::api::{ChangeResult, Envelope};
+use rialto_protocol::base::ids::ChangeId;
 
 use super::{Query, escaped};
 use crate::transport::Call;
@@ -18,15 +19,20 @@ impl Client {
 
     /// Like [`Client::change_result`], for the present definition of these services, or of all if there are none
     /// (`GET /v1/apps/{app}/result`).
+    ///
+    /// `watch` is a [new ID](crate::new_change) for one wait. The calls that repeat it are about the definition at the
+    /// first one.
     pub async fn app_result(
         &self,
         app: &str,
         services: &[String],
+        watch: ChangeId,
         wait: Duration,
     ) -> Result<Envelope<ChangeResult>, Error> {
         let names = services.join(",");
         let mut query = Query::new(format!("/v1/apps/{}/result", escaped(app)));
         query.add("services", Some(names.as_str()).filter(|names| !names.is_empty()));
+        query.add("watch", Some(&watch.hex()));
         self.wait_for_result(query, wait).await
     }
 

@@ -11,7 +11,7 @@ mod success;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rialto_client::{Client, Error, Wait};
+use rialto_client::{Client, Error, Wait, new_change};
 use rialto_protocol::api::{ChangeResult, ChangeState, Changed, ErrorCode, RolloutRow, TaskRow, has_ended};
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
@@ -173,6 +173,7 @@ impl Awaited<'_> {
         latest: &mut Option<ChangeResult>,
     ) -> Result<(), Failure> {
         let begun = Instant::now();
+        let watch = new_change();
         let mut display = Display::new(self);
         let mut estimate = None;
         let mut blocked_since = None;
@@ -180,7 +181,7 @@ impl Awaited<'_> {
             let polled = Instant::now();
             let left = deadline.left();
             let is_last = left <= POLL_INTERVAL;
-            let result = self.poll(client, &mut estimate, left.min(POLL_INTERVAL), deadline).await?;
+            let result = self.poll(client, watch, &mut estimate, left.min(POLL_INTERVAL), deadline).await?;
             if estimate.is_none() {
                 *latest = Some(result.clone());
             }
@@ -219,6 +220,7 @@ impl Awaited<'_> {
     async fn poll(
         &self,
         client: &Client,
+        watch: ChangeId,
         estimate: &mut Option<Estimate>,
         at_most: Duration,
         deadline: &Deadline,
@@ -230,7 +232,7 @@ impl Awaited<'_> {
             }
 
             let sent = Instant::now();
-            let error = match retry(async || self.request(client, at_most).await).await {
+            let error = match retry(async || self.request(client, watch, at_most).await).await {
                 Ok(result) => return Ok(result),
                 Err(error) => error,
             };
@@ -253,10 +255,10 @@ impl Awaited<'_> {
         }
     }
 
-    async fn request(&self, client: &Client, at_most: Duration) -> Result<ChangeResult, Error> {
+    async fn request(&self, client: &Client, watch: ChangeId, at_most: Duration) -> Result<ChangeResult, Error> {
         let answer = match self.subject {
             Subject::Change(id) => client.change_result(id, at_most).await?,
-            Subject::Definition => client.app_result(self.app(), &self.services(), at_most).await?,
+            Subject::Definition => client.app_result(self.app(), &self.services(), watch, at_most).await?,
             Subject::Successor(claim) => client.task_result(self.name(), claim, at_most).await?,
         };
         Ok(answer.data)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::Json;
 use rialto_protocol::api::{ChangeResult, ChangeState, Envelope};
-use rialto_protocol::base::ids::{AppId, ClaimId};
+use rialto_protocol::base::ids::{AppId, ChangeId, ClaimId};
 use rialto_protocol::view::{Definition, ResultWatch, View};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -129,6 +129,9 @@ pub struct DefinitionOptions {
     task: Option<String>,
     /// The claim that the task's restart has stopped.
     after: Option<String>,
+    /// 32 hexadecimal digits that the client chooses for one wait. The requests that repeat them are about the
+    /// definition at the first one. Without them, all clients that ask the same question share one wait.
+    watch: Option<String>,
     /// The maximum wait. Default: 60 s.
     timeout_ms: Option<u64>,
 }
@@ -141,7 +144,11 @@ pub async fn of_app(
 ) -> Result<Json<Envelope<ChangeResult>>, Problem> {
     check_app_name(&app)?;
     let part = definition(&options)?;
-    let subject = format!("{app}/{part:?}");
+    let watch_id = options.watch.as_deref().unwrap_or_default();
+    if options.watch.is_some() && ChangeId::from_hex(watch_id).is_none() {
+        return Err(Problem::invalid("a watch's ID has 32 hexadecimal digits").at("watch"));
+    }
+    let subject = format!("{app}/{part:?}/{watch_id}");
 
     let look = move |view: View<'_>, watch: &mut ResultWatch| match view.watch_definition(&app, &part, watch) {
         Some(result) => Ok(Some(result)),

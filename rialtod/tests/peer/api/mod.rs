@@ -11,5 +11,6 @@ mod follow;
 mod frameworks;
 mod metrics;
 mod openapi;
+mod results;
 mod tenants;
 mod tokens;

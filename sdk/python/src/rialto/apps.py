@@ -148,7 +148,8 @@ class App:
             if self.change and service is None:
                 return wait_for_result(self._transport, path("changes", self.change.id), timeout, what, obstacle)
             target = path("apps", self.name, "result")
-            present = wait_for_result(self._transport, target, timeout, what, obstacle, services=service)
+            query = {"services": service, "watch": new_change()}
+            present = wait_for_result(self._transport, target, timeout, what, obstacle, **query)
             own = self.change.result() if self.change else present
         except errors.NotFound as error:
             if error.where == "path":

@@ -1,0 +1,36 @@
+//! Tests who learns the result of a change, and that clients do not share their waits.
+
+use serde_json::{Value, json};
+
+use super::fixture::TOKEN;
+use super::fixture::cluster::TestMesh;
+use super::fixture::users::{Issuer, json_of, send};
+
+async fn get(issuer: &Issuer, token: &str, path: &str) -> (u16, Value) {
+    let response = send(&issuer.router, token, "GET", path, Value::Null).await;
+    (response.status().as_u16(), json_of(response).await)
+}
+
+/// Deploys a version of the app `shop`, and returns the ID of the change. It stays open, because its task is too new.
+async fn deploy(issuer: &Issuer, token: &str, version: u32) -> String {
+    let change = format!("{version:032x}");
+    let web = json!({ "image": "host", "command": ["wait"], "environment": { "VERSION": version.to_string() } });
+    let body = json!({ "change": change, "spec": { "services": { "web": web } } });
+    assert_eq!(send(&issuer.router, token, "PUT", "/v1/apps/shop", body).await.status(), 200);
+    change
+}
+
+#[tokio::test]
+async fn a_wait_for_a_definition_is_about_the_one_at_its_own_first_request() {
+    let issuer = Issuer::found(&TestMesh::default(), 1, 4, &[]).await;
+    let path = |watch: u32| format!("/v1/apps/shop/result?timeout_ms=0&watch={watch:032x}");
+
+    deploy(&issuer, TOKEN, 1).await;
+    assert_eq!(get(&issuer, TOKEN, &path(1)).await.1["state"], "open");
+
+    deploy(&issuer, TOKEN, 2).await;
+    assert_eq!(get(&issuer, TOKEN, &path(2)).await.1["state"], "open");
+    assert_eq!(get(&issuer, TOKEN, &path(1)).await.1["state"], "superseded");
+
+    assert_eq!(get(&issuer, TOKEN, "/v1/apps/shop/result?watch=mine").await.0, 400);
+}
