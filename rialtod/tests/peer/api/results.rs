@@ -34,3 +34,32 @@ async fn a_wait_for_a_definition_is_about_the_one_at_its_own_first_request() {
 
     assert_eq!(get(&issuer, TOKEN, "/v1/apps/shop/result?watch=mine").await.0, 400);
 }
+
+#[tokio::test]
+async fn a_change_is_found_only_in_its_namespace() {
+    let issuer = Issuer::found(&TestMesh::default(), 1, 4, &["a", "b"]).await;
+    let of = |namespace: &str| json!({ "user": "ada", "role": "deployer", "namespaces": [namespace] });
+    let a = issuer.token(of("a")).await;
+    let b = issuer.token(of("b")).await;
+
+    let change = deploy(&issuer, &a, 1).await;
+    let path = format!("/v1/changes/{change}?timeout_ms=0");
+    assert_eq!(get(&issuer, &a, &path).await.1["app"], "shop");
+    assert_eq!(get(&issuer, &b, &path).await.0, 404);
+    assert_eq!(get(&issuer, &b, "/v1/apps/shop/result?timeout_ms=0").await.0, 404);
+}
+
+#[tokio::test]
+async fn only_a_cluster_administrator_finds_a_drain() {
+    let issuer = Issuer::found(&TestMesh::default(), 1, 4, &[]).await;
+    let of_namespace = issuer.token(json!({ "user": "ada", "role": "admin", "namespaces": ["default"] })).await;
+
+    let (_, listed) = get(&issuer, TOKEN, "/v1/machines").await;
+    let path = format!("/v1/machines/{}/drain", listed["machines"][0]["name"].as_str().unwrap());
+    let drained = json_of(send(&issuer.router, TOKEN, "POST", &path, Value::Null).await).await;
+    let change = drained["change"].as_str().unwrap_or_else(|| panic!("no change: {drained}"));
+
+    let path = format!("/v1/changes/{change}?timeout_ms=0");
+    assert_eq!(get(&issuer, TOKEN, &path).await.1["kind"], "drain");
+    assert_eq!(get(&issuer, &of_namespace, &path).await.0, 404);
+}
