@@ -62,6 +62,23 @@ fn only_the_result_decides_the_exit_code() {
 }
 
 #[test]
+fn a_repeated_request_gets_the_result_of_its_first_attempt() {
+    let (_dir, peer) = peer(|request, response| {
+        if request.path.starts_with("/v1/apps/job/restart") {
+            response.json(json!({ "app": "job", "generation": 1, "copies": 1, "changed": false }));
+        } else if request.path.starts_with("/v1/changes/") {
+            response.json(json!({ "id": "ab", "kind": "restart", "app": "job", "state": "rolled_back" }));
+        } else if request.path.starts_with("/v1/apps/job/result") {
+            response.json(json!({ "kind": "deploy", "app": "job", "state": "succeeded" }));
+        } else {
+            running_app(request, response);
+        }
+    });
+    let (code, _, err) = invoke(&peer, "restart job");
+    assert!(code == 1 && err.contains("was rolled back"), "{err}");
+}
+
+#[test]
 fn a_timeout_says_what_the_change_waits_for_and_how_to_go_on() {
     let (_dir, peer) = peer_with(json!({ "state": "open", "reason": "job.run.1 is not stable yet" }));
     let (code, _, err) = invoke(&peer, "restart job --timeout 2s");

@@ -39,6 +39,9 @@ pub const ARRIVAL_MAX: Duration = Duration::from_secs(15);
 pub struct Submitted {
     #[serde(flatten)]
     changed: Changed,
+    /// The ID that the request carried.
+    #[serde(skip)]
+    id: ChangeId,
     /// The ID. A request that has changed nothing has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     change: Option<String>,
@@ -54,7 +57,7 @@ impl Submitted {
         if let Some(id) = &change {
             report(format!("change {id}"));
         }
-        Self { changed, change, result: None }
+        Self { changed, id, change, result: None }
     }
 
     /// Waits for the result, and fails unless it is a success. `names` are the app, or some of its services.
@@ -65,6 +68,14 @@ impl Submitted {
         before: &Before,
         deadline: &Deadline,
     ) -> Result<(), Failure> {
+        // A request that was repeated after a failover changes nothing, although its first attempt has. The present
+        // definition may already be the rollback of that change.
+        let id = self.id.hex();
+        if self.change.is_none() && client.change_result(&id, Duration::ZERO).await.is_ok() {
+            report(format!("change {id}"));
+            self.change = Some(id);
+        }
+
         let subject = self.change.as_deref().map_or(Subject::Definition, Subject::Change);
         let awaited = Awaited { subject, names, before };
         let verdict = awaited.wait(client, deadline).await;
