@@ -57,6 +57,13 @@ impl View<'_> {
         let result = self.brain.state().drains_of(peer).all.last().map(|drain| self.result_of(peer, drain, &survey));
         let mut report = survey.report;
         report.result = result;
+
+        // Released clients and pools take a report without remaining steps for a success.
+        if report.remaining.is_empty() {
+            report.obstacles.extend(survey.outages.iter().cloned());
+            report.remaining = survey.outages;
+        }
+
         for sentences in [&mut report.warnings, &mut report.pauses, &mut report.obstacles, &mut report.remaining] {
             let more = sentences.len().saturating_sub(SENTENCES_MAX);
             sentences.truncate(SENTENCES_MAX);

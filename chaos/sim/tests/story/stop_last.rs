@@ -183,6 +183,11 @@ fn a_drain_fails_if_it_takes_a_stateless_service_down() {
         cluster.run(5_000);
         record(&mut cluster, 0);
         assert_eq!(result(&cluster, 0).state, state, "{machines} machines");
+
+        // A released client reads only these lists.
+        let report = cluster.view(0).drain_report(&cluster.world.machines[0].id);
+        let has_succeeded = state == ChangeState::Succeeded;
+        assert_eq!((report.remaining.is_empty(), report.obstacles.is_empty()), (has_succeeded, has_succeeded));
     }
 }
 
