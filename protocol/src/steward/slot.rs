@@ -349,6 +349,11 @@ impl<S: ClusterState> SlotContext<'_, S> {
 
     /// Sorts a task's live claims, with the one that has the best right to the slot first.
     fn rank(&self, live: &mut [&ClaimEntry]) {
+        // Outdated claims of several revisions are a handover that a newer change has interrupted. Its successor has
+        // not proven itself, so `on_heal` must not prefer it.
+        let old_revisions = || live.iter().filter(|entry| !self.is_current(entry)).map(|entry| entry.claim.revision);
+        let is_interrupted = old_revisions().min() != old_revisions().max();
+
         live.order_by_key(|entry| {
             let claim = &entry.claim;
             let is_old = !self.is_current(entry);
@@ -356,8 +361,8 @@ impl<S: ClusterState> SlotContext<'_, S> {
             // Only the holder of the latest lease may run.
             let fence = Reverse(claim.fence);
             let age = match self.spec.on_heal {
-                OnHeal::KeepOriginal => claim.accepted_at,
-                OnHeal::KeepReplacement => u64::MAX - claim.accepted_at,
+                OnHeal::KeepReplacement if !(is_old && is_interrupted) => u64::MAX - claim.accepted_at,
+                OnHeal::KeepOriginal | OnHeal::KeepReplacement => claim.accepted_at,
             };
 
             (is_old, self.is_leaving(entry), gives_way, fence, age, entry.owner, claim.id)

@@ -3,7 +3,7 @@
 use rialto_protocol::api::{ChangeResult, ChangeState};
 use rialto_protocol::base::injected_bug::OutageBug;
 use rialto_protocol::event::{ClientRequest, Input, Request};
-use rialto_protocol::model::{FailureAction, Pace, Sequence, ServiceSpec};
+use rialto_protocol::model::{FailureAction, OnHeal, Pace, Sequence, ServiceSpec};
 use rialto_protocol::steward::drain::DrainChange;
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -109,6 +109,23 @@ fn start_first_keeps_the_only_task_until_its_successor_is_stable() {
         cluster.wait("the handover", 30_000, |cluster| working(cluster).is_empty());
         assert_eq!(cluster.running(APP), 1, "{failure_action:?}");
     }
+}
+
+#[test]
+fn a_deploy_that_interrupts_a_handover_keeps_the_proven_task() {
+    let pace = Pace { order: Sequence::StartFirst, monitor_ms: 30_000, ..Pace::default() };
+    let version = |command: &[&str]| {
+        let mut services = web(1, command, Some(&pace));
+        services[0].1.on_heal = OnHeal::KeepReplacement;
+        services
+    };
+    let mut cluster = started(3, 1, Some(&pace), None);
+    cluster.deploy(APP, version(&["fail-after", "20000"]));
+    cluster.wait("the successor", 10_000, |cluster| cluster.running(APP) == 2);
+    cluster.run(2_000);
+
+    cluster.deploy(APP, version(&["fail", "3"]));
+    assert_eq!(fewest_working(&mut cluster, 30_000), 1);
 }
 
 #[test]
