@@ -418,7 +418,11 @@ impl<S: ClusterState> SlotContext<'_, S> {
             return true;
         }
 
-        let stable_ms = self.readiness.stable_ms(successor, self.handover_ms);
+        // A revision stays a rollback after its rollout, but a drain that moves its tasks has no reason to hurry.
+        let is_move = self.is_current(task) && !self.readiness.has_sidecars;
+        let period_ms = if is_move { self.spec.stable_after_ms() } else { self.handover_ms };
+
+        let stable_ms = self.readiness.stable_ms(successor, period_ms);
         if self.now.ms < stable_ms {
             plan.look(stable_ms);
         }

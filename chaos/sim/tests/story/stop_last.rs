@@ -187,6 +187,21 @@ fn a_drain_with_a_failing_successor_keeps_the_task_fails_and_can_be_forced() {
 }
 
 #[test]
+fn a_drain_after_a_rollback_monitors_the_successor_in_full() {
+    let failure_action = FailureAction::Rollback;
+    let pace = Pace { order: Sequence::StartFirst, failure_action, monitor_ms: 20_000, ..Pace::default() };
+    let mut cluster = started(2, 1, Some(&pace), None);
+    cluster.deploy(APP, web(1, &["fail", "3"], Some(&pace)));
+    assert_eq!(fewest_working(&mut cluster, 60_000), 1);
+
+    let home = cluster.by_machine(APP).iter().position(|count| *count == 1).unwrap();
+    drain(&mut cluster, home);
+    cluster.run(15_000);
+    assert_eq!(cluster.by_machine(APP), [1, 1]);
+    cluster.wait("the handover", 30_000, |cluster| cluster.by_machine(APP)[home] == 0);
+}
+
+#[test]
 fn a_drain_fails_if_it_takes_a_stateless_service_down() {
     for (machines, state) in [(1, ChangeState::Failed), (2, ChangeState::Succeeded)] {
         let mut services = web(machines as u32, &["forever"], None);
