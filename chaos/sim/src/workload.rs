@@ -218,6 +218,8 @@ impl Workload {
         service.restart = Restart::No;
         self.placement_options.protect(&mut service);
         self.keep_replicated(&mut service);
+        // A key for jobs keeps a probe with a port from counting as a server.
+        service.batch.parallelism = u32::from(self.is_confining);
         let name = self.name("probe");
         self.create(world, name.clone(), vec![("probe", service)], Some(machine), 0);
         name
