@@ -14,7 +14,8 @@ async fn get(issuer: &Issuer, token: &str, path: &str) -> (u16, Value) {
 /// Deploys a version of the app `shop`, and returns the ID of the change. It stays open, because its task is too new.
 async fn deploy(issuer: &Issuer, token: &str, version: u32) -> String {
     let change = format!("{version:032x}");
-    let web = json!({ "image": "host", "command": ["wait"], "environment": { "VERSION": version.to_string() } });
+    let environment = json!({ "VERSION": version.to_string() });
+    let web = json!({ "image": "r.example/web:1", "command": ["wait"], "replicas": 1, "restart": "always", "environment": environment });
     let body = json!({ "change": change, "spec": { "services": { "web": web } } });
     assert_eq!(send(&issuer.router, token, "PUT", "/v1/apps/shop", body).await.status(), 200);
     change
