@@ -167,7 +167,7 @@ fn check_steady_state(apps: usize, hours: u64) {
     println!("{apps} apps, as (tasks started, records, changes): {before:?}, and an hour later {after:?}");
     assert!(after.0 - before.0 > apps * 60, "{before:?} {after:?}");
     assert!(after.1 <= before.1 + before.1 / 50, "{before:?} {after:?}");
-    assert_eq!(after.2, apps, "each app has only the change that deployed it");
+    assert_eq!(after.2, 2 * apps, "each app has only the change that deployed it, and its result");
 }
 
 #[test]
@@ -186,14 +186,15 @@ fn a_long_history_stops_growing_and_the_next_steward_repeats_no_run() {
     let mut cluster = TestCluster::new(4, 3);
     let changes = |cluster: &TestCluster, at| stored(cluster, at, Kind::CHANGE).0;
     let stopped = |priority| ServiceSpec { priority, replicas: 0, ..short(Restart::Always) };
-    for number in 0..999_u16 {
+    // Each deploy adds two changes, because the steward records its result.
+    for number in 0..499_u16 {
         let services = [("minutely".into(), minutely()), ("other".into(), stopped(i32::from(number % 2)))].into();
         let (change, spec) = (ChangeId(u128::from(number).to_be_bytes()), AppSpec { services, single_run: false });
         let reply = cluster.world.call(0, Request::Deploy { change, author: "test".into(), app: "app".into(), spec });
         assert!(matches!(reply, Some(Ok(Reply::Changed { changed: true, .. }))), "{reply:?}");
     }
-    cluster.run(45 * MINUTE_MS);
-    assert_eq!(changes(&cluster, 0), 1_000, "the first cursor is in the document");
+    cluster.run(75 * MINUTE_MS);
+    assert_eq!(changes(&cluster, 0), 1_000, "the first two cursors are in the document");
     assert_eq!(cluster.view(0).protocol_refusal(PROTOCOL_SAFETY - 1), None);
     // The claims of the first runs that the document does not cover are gone by now.
     cluster.run(90 * MINUTE_MS);
