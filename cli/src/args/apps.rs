@@ -50,12 +50,12 @@ Examples:
   generate | rialto deploy -f - --app shop --detach
 
 On a terminal, the command shows the plan and asks for confirmation, unless nothing changes. It
-then waits until every replica is ready. A task is ready when it is healthy or, without a health
-check, when it has run for one second. With canaries, it waits only for the canaries.
+then waits until every replica has stayed ready for update_config.monitor, by default 5 s. Without
+update_config, a passing health check is enough. With canaries, it waits only for the canaries.
 
-The exit code is 1 if a task exits three times, a job fails for good, or the rollout is stopped or
-rolled back. It is 6 on timeout, and 7 if no known machine could ever run the app. A deploy that is
-refused changes nothing."
+The exit code is 1 if the change fails, or is rolled back, superseded, cancelled or paused. It is 6
+on timeout, and 7 if no known machine could ever run the app. A deploy that is refused changes
+nothing."
 )]
 pub struct Deploy {
     /// Update only these services, and create those that they depend on [default: all].
