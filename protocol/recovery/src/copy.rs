@@ -47,9 +47,21 @@ pub fn isolate(original: &AppSpec, mark: &DrillMark, priority: i32) -> Isolated 
         omitted.extend(leave_host(service).into_iter().map(|what| format!("{what} of {name}")));
         leave_networks(service);
         leave_cluster(service, mark);
+        keep_kind(service, &original.services[name]);
     }
     spec.size_sidecars();
-    Isolated { spec, omitted }
+    spec.forget_evident_jobs();
+    Isolated { spec: spec.with_servers_marked(), omitted }
+}
+
+/// Keeps a server a server and a job a job. The drill waits for the end of each job, and the copy has lost the ports,
+/// routes and marks that tell them apart.
+fn keep_kind(copy: &mut ServiceSpec, original: &ServiceSpec) {
+    copy.set_stated_job(original.is_batch());
+    if original.is_ending_server() {
+        // An exposed port has no other effect, so any number will do.
+        copy.metadata.expose = vec!["9".into()];
+    }
 }
 
 /// The name that a volume of `app` has in its copy.
@@ -147,6 +159,24 @@ mod tests {
     fn copy_of(services: serde_json::Value) -> Isolated {
         let original: AppSpec = serde_json::from_value(json!({ "services": services })).unwrap();
         isolate(&original, &DrillMark::new("shop", PeerId([1; 32])), -7)
+    }
+
+    #[test]
+    fn a_copy_keeps_servers_and_jobs_apart() {
+        let copy = copy_of(json!({
+            "db": {
+                "image": "db", "replicas": 1, "restart": "on-failure",
+                "ports": [{"container": 5432, "protocol": "tcp"}],
+                "metadata": {"options": {"server": true}},
+            },
+            "seed": {"image": "db", "replicas": 1, "restart": "no", "metadata": {"options": {"job": true}}},
+            "web": {"image": "web", "replicas": 1, "depends_on": {"seed": "service_started"}},
+        }));
+
+        // The admission of the copy marks its servers again.
+        for spec in [copy.spec.clone(), copy.spec.with_servers_marked()] {
+            assert!(!spec.services["db"].is_batch() && spec.services["seed"].is_batch());
+        }
     }
 
     #[test]
