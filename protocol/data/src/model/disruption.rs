@@ -28,7 +28,7 @@ impl ServiceSpec {
         }
         let kind = match self.mode {
             Mode::Global => "a global service",
-            Mode::Replicated if self.may_end() && (self.has_job_key() || !self.has_server_key()) => "a job",
+            Mode::Replicated if self.looks_like_job() => "a job",
             Mode::Replicated if self.gang => "a gang",
             Mode::Replicated => return None,
         };

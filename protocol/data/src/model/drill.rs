@@ -43,7 +43,7 @@ impl DrillPolicy {
             if let Some(message) = command_fault(words) {
                 return Some((key, message));
             }
-            if !words.is_empty() && service.may_end() {
+            if !words.is_empty() && service.looks_like_job() {
                 return Some((key, "a drill can run a command only in a service that keeps running".into()));
             }
         }

@@ -54,6 +54,11 @@ impl ServiceSpec {
         self.is_stated_job() || has_batch_key || is_run || self.gang
     }
 
+    /// Whether the service's own settings make it a job. Validation uses this, because it must not depend on the mark.
+    pub(crate) fn looks_like_job(&self) -> bool {
+        self.may_end() && (self.has_job_key() || !self.has_server_key())
+    }
+
     /// Whether the service has a port, a route or a health check.
     pub(crate) fn has_server_key(&self) -> bool {
         // A service without ports has an implicit one, with the number 0.
@@ -132,6 +137,7 @@ impl AppSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::drill::DrillPolicy;
     use crate::model::{PortSpec, Schedule};
 
     fn worker() -> ServiceSpec {
@@ -184,6 +190,12 @@ mod tests {
         for spec in [app(web(), None).with_servers_marked(), app(updated, None), app(worker(), None)] {
             assert_eq!(spec.possible_jobs(), [""; 0]);
         }
+    }
+
+    #[test]
+    fn a_drill_runs_a_command_only_in_a_server() {
+        let drill = DrillPolicy { command: vec!["true".into()], ..DrillPolicy::default() };
+        assert!(drill.fault(&web()).is_none() && drill.fault(&worker()).is_some());
     }
 
     #[test]

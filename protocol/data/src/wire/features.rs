@@ -81,6 +81,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_TRUST, Flag("a drill", |one| one.container.options().drill.is_some()), None),
         (PROTOCOL_V6, Flag("accepting no_rollback", |one| one.accepts("no_rollback")), None),
         (PROTOCOL_V6, Flag("max_unavailable with restart: no or on-failure", has_budget_and_may_end), None),
+        (PROTOCOL_V6, Flag("a drill's command with restart: no or on-failure", has_drill_command_and_may_end), None),
         (PROTOCOL_V6, Flag("a server with restart: no or on-failure", |one| one.options().server), Some(ONLY_JOBS)),
         (PROTOCOL_V6, Flag("a job that resembles a server", ServiceSpec::is_stated_job), Some(UNSTATED_JOBS)),
     ]
@@ -143,6 +144,11 @@ fn first_used<const N: usize>(features: [(bool, &str); N]) -> Option<String> {
 
 fn has_budget_and_may_end(service: &ServiceSpec) -> bool {
     service.rollout.max_unavailable.is_some() && service.may_end()
+}
+
+fn has_drill_command_and_may_end(service: &ServiceSpec) -> bool {
+    let drill = service.options().drill.as_ref();
+    service.may_end() && drill.is_some_and(|drill| !drill.command.is_empty() || !drill.load.is_empty())
 }
 
 fn has_docker_api(service: &ServiceSpec) -> bool {
