@@ -114,7 +114,8 @@ impl ServiceSpec {
     pub fn autoscale_fault(&self) -> Option<String> {
         let policy = self.autoscale?;
         let conflicts = [
-            (self.may_end(), "a job cannot autoscale, because its tasks run to completion; set restart: always"),
+            (self.looks_like_job(), "a job cannot autoscale, because its tasks run to completion; set restart: always"),
+            (self.may_end(), "autoscaling needs restart: always, because a task that has ended would still count"),
             (self.mode == Mode::Global, "a global service cannot autoscale, because it has one task on each machine"),
             (self.gang, "a gang cannot autoscale, because its tasks start together"),
             (

@@ -176,8 +176,11 @@ impl ServiceSpec {
         if self.schedule.is_some() && self.container.mounts.has_per_replica() {
             return fault("volumes", "a scheduled service cannot have a volume per replica; each run would create one");
         }
-        if self.ordered && (!is_numbered || self.may_end() || self.gang) {
+        if self.ordered && (!is_numbered || self.looks_like_job() || self.gang) {
             return fault("ordered", "only a long-running replicated service that is not a gang can start in order");
+        }
+        if self.ordered && self.may_end() {
+            return fault("ordered", "only a service with restart: always can start in order");
         }
         if !network.stable_address {
             return None;

@@ -73,7 +73,8 @@ impl AppSpec {
         let Some(owner) = self.services.get(name) else { return Some("the app has no such service".into()) };
         let checks = [
             (owner.container.network.shared_with.is_none(), "the owner of a sidecar needs its own network"),
-            (!owner.may_end() && !owner.gang, "a job or a gang cannot have a sidecar"),
+            (!owner.looks_like_job() && !owner.gang, "a job or a gang cannot have a sidecar"),
+            (!owner.may_end(), "the owner of a sidecar needs restart: always"),
             (!owner.is_spare() && !service.is_spare(), "a spare service cannot have or be a sidecar"),
             (!service.may_end(), "a sidecar must keep running; use pre_start for a command that ends"),
             (
