@@ -12,6 +12,7 @@ impl Plan {
     pub(super) fn add_later_restarts(&mut self, now: &AppSpec, then: &AppSpec) {
         self.add_conversions(now, then);
         self.add_network_guests(now, then);
+        self.add_switchovers(now, then);
 
         for (name, new) in &then.services {
             if let Some(old) = now.services.get(name).filter(|old| old.replicas > 0 && new.replicas > 0) {
@@ -40,6 +41,35 @@ impl Plan {
                 self.notes.push(format!(
                     "the tasks of {} restart later, when the data of volume {name} has been copied for its conversion",
                     listed(restarted)
+                ));
+            }
+        }
+    }
+
+    /// A mirror switches over if its primary has no room for a new task. That also restarts its other tasks.
+    fn add_switchovers(&mut self, now: &AppSpec, then: &AppSpec) {
+        let before = app_volumes(&self.app, now);
+        for (name, volume) in app_volumes(&self.app, then) {
+            let Some(deployed) = before.get(&name).filter(|_| volume.options.copies > 1) else { continue };
+            let old_user = |service: &str| now.services.get(service).filter(|_| deployed.services.contains(service));
+
+            let may_lack_room = |service: &str| {
+                let new = &then.services[service];
+                let differs = |old: &ServiceSpec| old.replicas < new.replicas || old.need() != new.need();
+                new.replicas > 0 && old_user(service).is_none_or(differs)
+            };
+            let keeps_tasks = |service: &str| {
+                let new = &then.services[service];
+                let is_kept = |old: &ServiceSpec| old.replicas > 0 && old.revision() == new.revision();
+                new.replicas > 0 && !then.is_job(service) && old_user(service).is_some_and(is_kept)
+            };
+
+            let users = || volume.services.iter().copied();
+            let kept: Vec<String> = users().filter(|service| keeps_tasks(service)).map(str::to_string).collect();
+            if !kept.is_empty() && users().any(may_lack_room) {
+                self.notes.push(format!(
+                    "the tasks of {} restart in a switchover of volume {name} if its machine has no room for the new tasks",
+                    listed(kept)
                 ));
             }
         }
@@ -118,6 +148,20 @@ mod tests {
         options.set_volume("/d", VolumeOptions { copies, ..VolumeOptions::default() });
         db.set_options(options);
         AppSpec { services: [("db".to_string(), db), ("guest".to_string(), guest)].into(), single_run: false }
+    }
+
+    #[test]
+    fn a_new_user_of_a_mirror_may_cause_a_switchover() {
+        for (copies, adds_user, is_noted) in [(2, true, true), (2, false, false), (1, true, false)] {
+            let now = app(copies);
+            let mut then = now.clone();
+            if adds_user {
+                then.services.insert("reader".into(), now.services["db"].clone());
+            }
+
+            let notes = plan("shop", Some(&now), &then).notes;
+            assert_eq!(notes.iter().any(|note| note.contains("db restart in a switchover")), is_noted, "{notes:?}");
+        }
     }
 
     #[test]
