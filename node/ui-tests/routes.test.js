@@ -8,12 +8,12 @@ const COMPOSE = `name: site
 services:
   web:
     image: host
-    command: [sleep, "600"]
+    command: busybox httpd -f -p 8000 -h /tmp
     stop_grace_period: 0s
     x-rialto:
       routes:
-        - {host: site.test, port: 80}
-        - {host: "*.site.test", port: 80}
+        - {host: site.test, port: 8000}
+        - {host: "*.site.test", port: 8000}
         - {host: site.example.com, redirect: "https://site.test/?<b/id=hostile>"}
 `;
 
