@@ -122,7 +122,7 @@ fn a_pool_grows_for_pending_tasks_and_another_controller_shrinks_it_without_void
     let first = lab.machine(0);
     set_key(first, cloud.dir.join("key"));
     create_pool(first, &cloud, &["--max", "2"]).ok().unwrap();
-    first.set_up(&["deploy", "-d", "--app", "load", "-f", &app_file(&lab, "load", APP).to_string_lossy()]).unwrap();
+    first.done(&["deploy", "-d", "--app", "load", "-f", &app_file(&lab, "load", APP).to_string_lossy()]).unwrap();
     wait_for_pool("two machines", first, &cloud, |pool| pool.is_some_and(|pool| pool.machines.len() == 2));
     wait_for_output("two tasks", first, &["ps", "load"], |output| output.stdout.matches("running").count() == 2);
     assert!(first.done(&["status"]).unwrap().stdout.contains("workers: 2 machines"));
