@@ -53,7 +53,7 @@ impl Token {
                 corrected(data, text)?
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let text = URL_SAFE_NO_PAD.encode(random::<32>()?).into_bytes();
+                let text = generated(random::<32>()?).into_bytes();
                 state_file::write_plain(&path, &text)?;
                 text
             }
@@ -66,6 +66,12 @@ impl Token {
         record_hash(data, &text);
         Ok(token)
     }
+}
+
+/// Makes a token from random bytes. It starts with a letter, because a command would take a hyphen for an option.
+fn generated(mut bytes: [u8; 32]) -> String {
+    bytes[0] &= 0x7f;
+    URL_SAFE_NO_PAD.encode(bytes)
 }
 
 /// Compares the token file with its recorded hash, and corrects one flipped bit. Operators may replace the file, so
@@ -137,6 +143,13 @@ mod tests {
         for own in ["token2", "token3"] {
             fs::write(&path, own).unwrap();
             assert!(Token::load(data.path(), None).unwrap().is(own));
+        }
+    }
+
+    #[test]
+    fn a_generated_token_never_looks_like_an_option() {
+        for byte in 0..=u8::MAX {
+            assert!(generated([byte; 32]).starts_with(|first: char| first.is_ascii_alphabetic()), "{byte}");
         }
     }
 
