@@ -322,7 +322,13 @@ fn stop_and_rm_do_not_prompt_without_a_terminal() {
         });
     assert_eq!(invoke(&peer, "stop shop"), (0, String::new(), "stopped shop\n".into()));
     assert_eq!(invoke(&peer, "rm shop"), (0, String::new(), "removed shop\n".into()));
-    assert_eq!(invoke(&peer, "scale shop.web=3 shop=1").2, "shop.web: 3 replicas\nshop: 1 replica\n");
+
+    let (code, _, err) = invoke(&peer, "scale shop.web=3 shop=1");
+    let is_id = |id: &str| id.len() == 32 && id.chars().all(|digit| digit.is_ascii_hexdigit());
+    let names_change = |line: &str| line.strip_prefix("change ").is_some_and(is_id);
+    let lines: Vec<&str> = err.lines().map(|line| if names_change(line) { "change ID" } else { line }).collect();
+    assert_eq!((code, lines), (0, vec!["shop.web: 3 replicas", "change ID", "shop: 1 replica", "change ID"]));
+
     let (code, _, err) = invoke(&peer, "stop shop.web.2");
     assert_eq!(code, 4);
     assert!(err.contains("rialto scale shop.web=2"), "{err}");
