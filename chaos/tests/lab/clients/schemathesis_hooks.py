@@ -26,6 +26,7 @@ def create_objects():
     call("PUT", "/v1/secrets/key", {"value": "aGk="})
     return {
         "/v1/apps/": "shop",
+        "/v1/changes/": "0" * 32,
         "/v1/explain/": "shop",
         "/v1/logs/": "shop",
         "/v1/tasks/": "shop.web.1",
@@ -81,7 +82,7 @@ def before_call(context, case, kwargs):
     if is_selected and case.meta.generation.mode.is_positive:
         make_plausible(case)
     case.query.pop("follow", None)
-    if case.path in ("/v1/apps/{app}/wait", "/v1/tasks/{task}"):
+    if case.path in ("/v1/apps/{app}/result", "/v1/apps/{app}/wait", "/v1/changes/{change}", "/v1/tasks/{task}"):
         case.query["timeout_ms"] = 1
     if "session" in (case.body if isinstance(case.body, dict) else ()):
         case.body["wait_ms"] = 0
