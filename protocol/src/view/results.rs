@@ -169,6 +169,15 @@ impl View<'_> {
         Some(self.with_verdict(document, "", request, verdict))
     }
 
+    /// Whether a service was stopped before any change had succeeded with its present revision.
+    pub fn is_stopped_unproven(&self, app: &str, service: &str) -> bool {
+        let Some((_, document)) = self.living_of(Some(app)).next() else { return false };
+        let log = document.results();
+        edits::present_target(document, service).is_some_and(|Target { revision, replicas, .. }| {
+            replicas == 0 && log.was_tried(service, revision) && log.proven_at(service, revision).is_none()
+        })
+    }
+
     fn request_for(&self, document: &Document, part: &Definition) -> Option<Request> {
         let now = self.cluster_time();
         let (kind, at, names): (&str, u64, Vec<&String>) = match part {

@@ -111,6 +111,22 @@ fn drift_outlasts_a_change_of_worker_and_ends_with_a_sync() {
 }
 
 #[test]
+fn a_stop_does_not_make_a_bad_commit_the_last_good_one() {
+    let mut story = Story::new(7, Content::Good);
+    story.settle(SourceState::Synced, 0);
+    story.driver.commits.push(Content::Crashes);
+    while story.deployed(0) != Some(1) {
+        assert!(story.cluster.world.now_ms() < 180_000);
+        story.run(TICK_MS);
+    }
+
+    story.cluster.scale(APP, 0);
+    story.run(30_000);
+    story.cluster.scale(APP, 2);
+    story.settle(SourceState::Failed, 0);
+}
+
+#[test]
 fn a_first_commit_that_fails_stays_until_a_better_one() {
     let mut story = Story::new(3, Content::Crashes);
     story.run(40_000);

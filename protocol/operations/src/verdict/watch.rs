@@ -76,6 +76,9 @@ impl Watch {
             return Verdict::Good;
         }
 
+        // A service without tasks succeeds with any version, so its verdict waits for its start.
+        let is_stopped = services.iter().any(|service| view.is_stopped_unproven(app, service));
+
         if self.services != services {
             self.services.clone_from(&services);
             self.definition = ResultWatch::default();
@@ -87,6 +90,7 @@ impl Watch {
         };
         match result.state {
             ChangeState::Open => Verdict::Open,
+            ChangeState::Succeeded if is_stopped => Verdict::Open,
             ChangeState::Succeeded if result.running_jobs.is_empty() => Verdict::Good,
             ChangeState::Succeeded if now_ms < *self.up_ms.get_or_insert(now_ms) + JOB_MS => Verdict::Up,
             ChangeState::Succeeded => Verdict::Good,
