@@ -99,17 +99,13 @@ pub async fn deploy(
 
 /// Keeps the jobs of a client that cannot state a job mode from becoming servers. A deployed server stays one.
 pub(super) async fn keep_jobs(api: &Shared, app: &str, spec: &mut AppSpec) -> Result<(), Problem> {
-    let possible = spec.possible_jobs();
-    if possible.is_empty() {
+    if spec.possible_jobs().is_empty() {
         return Ok(());
     }
 
     let app = app.to_string();
-    let deployed = api.read(move |view| view.app_spec(&app)).await?.unwrap_or_default();
-    for name in possible {
-        let is_server = deployed.services.get(&name).is_some_and(|service| service.is_ending_server());
-        spec.services.entry(name).and_modify(|service| service.set_stated_job(!is_server));
-    }
+    let deployed = api.read(move |view| view.app_spec(&app)).await?;
+    spec.keep_jobs(deployed.as_deref());
     Ok(())
 }
 

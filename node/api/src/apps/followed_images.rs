@@ -7,6 +7,7 @@ use rialto_operations::followed_images::{AUTHOR, Lookup};
 use rialto_protocol::api::DeployBody;
 use rialto_protocol::model::AppSpec;
 
+use super::admission::keep_jobs;
 use super::deploy_services;
 use super::resolve::Lookups;
 use crate::{Api, Problem, Shared};
@@ -24,10 +25,12 @@ pub async fn deploy(
     api: Arc<Api>,
     namespace: &str,
     app: &str,
-    spec: AppSpec,
+    mut spec: AppSpec,
     services: Vec<String>,
 ) -> Result<(), Problem> {
     let api = Shared::of_daemon(api, namespace, AUTHOR).with_own_images()?;
+    keep_jobs(&api, app, &mut spec).await?;
+
     let digests =
         services.iter().filter_map(|name| Some(format!("{name} {}", spec.services.get(name)?.image_digest.as_ref()?)));
     let detail = digests.collect::<Vec<_>>().join(", ");

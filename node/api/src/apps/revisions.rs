@@ -41,16 +41,20 @@ pub async fn one(
     let detail = spawn_blocking(move || {
         let _permits = (permit, history);
         let (before, after) = stored.specs()?;
-        let masked = |from: Option<&AppSpec>| {
-            let mut found = WordedPlan::new(plan(&app, from, &after), from, &after);
+        let deployed = current.as_ref().map(|current| &current.spec);
+        let mut restored = AppSpec::clone(&after);
+        restored.keep_jobs(deployed);
+
+        let masked = |from: Option<&AppSpec>, to: &AppSpec| {
+            let mut found = WordedPlan::new(plan(&app, from, to), from, to);
             found.mask();
             found
         };
         let services = after.services.iter();
         let services = services.map(|(name, service)| (name.clone(), credentials::masked_json("", json!(service))));
         Some(RevisionDetail {
-            changes: masked(before.as_ref()),
-            rollback: masked(current.as_ref().map(|current| &current.spec)),
+            changes: masked(before.as_ref(), &after),
+            rollback: masked(deployed, &restored),
             services: services.collect(),
         })
     });

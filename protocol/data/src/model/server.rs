@@ -120,6 +120,16 @@ impl AppSpec {
         possible.map(|(name, _)| name.clone()).collect()
     }
 
+    /// Keeps the [`AppSpec::possible_jobs`] from becoming servers. One that is `deployed` as a server stays one.
+    #[doc(hidden)]
+    pub fn keep_jobs(&mut self, deployed: Option<&AppSpec>) {
+        for name in self.possible_jobs() {
+            let present = deployed.and_then(|deployed| deployed.services.get(&name));
+            let is_server = present.is_some_and(ServiceSpec::is_ending_server);
+            self.services.entry(name).and_modify(|service| service.set_stated_job(!is_server));
+        }
+    }
+
     /// Clears [`ServiceSpec::is_stated_job`] where a service is a job anyway. Most jobs thus need no newer protocol.
     #[doc(hidden)]
     pub fn forget_evident_jobs(&mut self) {
@@ -189,6 +199,19 @@ mod tests {
         assert_eq!(app(web(), None).possible_jobs(), ["main"]);
         for spec in [app(web(), None).with_servers_marked(), app(updated, None), app(worker(), None)] {
             assert_eq!(spec.possible_jobs(), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn an_unmarked_job_stays_one_unless_it_is_deployed_as_a_server() {
+        let stored = app(web(), None);
+        let server = stored.clone().with_servers_marked();
+        for (deployed, is_job) in [(None, true), (Some(&stored), true), (Some(&server), false)] {
+            let mut spec = stored.clone();
+            spec.keep_jobs(deployed);
+            let admitted = spec.with_servers_marked();
+            let main = &admitted.services["main"];
+            assert_eq!((main.is_batch(), main.revision()), (is_job, stored.services["main"].revision()));
         }
     }
 

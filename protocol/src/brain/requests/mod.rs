@@ -172,7 +172,7 @@ impl Requests {
         env: &Env,
         origin: &Origin,
         name: &str,
-        spec: AppSpec,
+        mut spec: AppSpec,
         is_rollback: bool,
     ) -> Result<Admitted, RequestError> {
         let app = app_to_deploy(env, origin, name, &spec)?;
@@ -187,6 +187,10 @@ impl Requests {
         copies::check_sizes(env, &app, &spec)?;
         check_dependencies(env, &app, &spec, is_rollback)?;
 
+        // An earlier release has stored its jobs without a mark.
+        if is_rollback {
+            spec.keep_jobs(env.state.documents().get(&app).map(|document| &*document.spec));
+        }
         let (spec, mut warnings) = with_supported_features(env, &app, spec.with_servers_marked())?;
         warnings.extend(spec.dependency_warnings(name));
 
