@@ -9,13 +9,14 @@ from rialto._transport import Transport
 class ScriptedPeer(Transport):
     """Its app always runs. It answers the requests for a result in turn, and lacks those routes without any."""
 
-    def __init__(self, *results):
+    def __init__(self, *results, changed=True):
         super().__init__(None, None, 1)
+        self.changed = changed
         self.results = list(results)
 
     def call(self, request):
         if request.method != "GET":
-            return {"changed": True}
+            return {"changed": self.changed}
         if not request.path.startswith("/v1/changes/") and not request.path.endswith("/result"):
             return {"tasks": []}
         if not self.results:
@@ -23,8 +24,8 @@ class ScriptedPeer(Transport):
         return {"app": "shop", "kind": "deploy", **self.results.pop(0)}
 
 
-def deploy(*results):
-    return rialto.Cluster(ScriptedPeer(*results)).deploy("shop", {})
+def deploy(*results, changed=True):
+    return rialto.Cluster(ScriptedPeer(*results, changed=changed)).deploy("shop", {})
 
 
 @pytest.mark.parametrize("state", ["failed", "rolled_back", "superseded", "cancelled", "of_a_later_version"])
@@ -39,6 +40,14 @@ def test_a_wait_for_one_service_notices_its_rollback():
     app = deploy({"state": "succeeded"}, {"state": "rolled_back", "service": "web"})
     with pytest.raises(rialto.ChangeFailed):
         app.wait(service="web")
+
+
+def test_a_repeated_request_keeps_the_change_of_its_first_attempt():
+    app = deploy({"state": "open"}, {"state": "rolled_back"}, changed=False)
+    assert app.change is not None
+    with pytest.raises(rialto.ChangeFailed):
+        app.wait()
+    assert deploy(changed=False).change is None
 
 
 def test_a_failed_job_has_finished():

@@ -169,8 +169,17 @@ class App:
                 raise
 
     def _accept(self, change: str, response: Mapping[str, Any]) -> None:
-        self.change = Change(self._transport, change) if response["changed"] else None
+        self.change = Change(self._transport, change)
         self._is_unreported = True
+        if response["changed"]:
+            return
+
+        # A request that was repeated after a failover changes nothing, although its first attempt has. The present
+        # definition may already be the rollback of that change.
+        try:
+            self.change.result()
+        except errors.ApiError:
+            self.change = None
 
     def _command(self, action: str, service: str | None) -> None:
         change = new_change()
