@@ -127,7 +127,7 @@ impl View<'_> {
             return None;
         }
 
-        let was_ready = claim.started_at.is_some() && claim.health.serves();
+        let was_ready = self.was_ready(claim);
         let has_served = match claim.ended_at {
             None => was_ready,
             Some(ended_at) => {
@@ -136,6 +136,11 @@ impl View<'_> {
             }
         };
         has_served.then_some(spec)
+    }
+
+    /// Whether a task is ready, or was so when the drain stopped it.
+    fn was_ready(&self, claim: &Claim) -> bool {
+        claim.started_at.is_some() && claim.health.serves() && self.brain.state().unready_at_stop(&claim.id).is_none()
     }
 
     pub(super) fn has_stable_successor(&self, claim: &Claim, spec: &ServiceSpec) -> bool {

@@ -11,9 +11,8 @@ use crate::ledger::index::ClaimEntry;
 use crate::market::reasons::FilterReason;
 use crate::model::disruption::PermitWait;
 use crate::model::namespace::unqualify;
-use crate::model::{Claim, ClaimState, Machine, Mode, OnLost, Resources, ServiceSpec};
+use crate::model::{Claim, ClaimState, Health, Machine, Mode, OnLost, Resources, ServiceSpec};
 use crate::steward::drain::{Blame, Drain};
-use crate::steward::slot::serves;
 use crate::view::{Reach, View, is_apart};
 use crate::wire::StopReason;
 
@@ -174,8 +173,13 @@ impl View<'_> {
         match self.owed_successor(claim, drain) {
             Some(spec) => !self.has_stable_successor(claim, spec),
             None => {
-                let has_run =
-                    self.successors(claim).any(|entry| serves(entry) || entry.claim.state > ClaimState::Running);
+                // The task did not serve, so its successor only has to run, and need not be any better.
+                let was_unhealthy = self.brain.state().unready_at_stop(&claim.id) == Some(Health::Unhealthy);
+                let is_settled = |entry: &ClaimEntry| match entry.claim.state {
+                    ClaimState::Running => was_unhealthy || entry.claim.health != Health::Starting,
+                    state => state > ClaimState::Running,
+                };
+                let has_run = self.successors(claim).any(is_settled);
                 is_drained && !has_run && self.working_heirs(claim).next().is_none()
             }
         }

@@ -3,6 +3,7 @@
 use rialto_protocol::api::{ChangeResult, ChangeState};
 use rialto_protocol::base::injected_bug::OutageBug;
 use rialto_protocol::event::{ClientRequest, Input, Request};
+use rialto_protocol::model::health::{HealthCheck, HealthTest};
 use rialto_protocol::model::{FailureAction, OnHeal, Pace, Sequence, ServiceSpec};
 use rialto_protocol::steward::drain::DrainChange;
 use rialto_sim::test_cluster::{TestCluster, service};
@@ -221,6 +222,21 @@ fn a_drain_fails_if_it_takes_a_stateless_service_down() {
         let has_succeeded = state == ChangeState::Succeeded;
         assert_eq!((report.remaining.is_empty(), report.obstacles.is_empty()), (has_succeeded, has_succeeded));
     }
+}
+
+#[test]
+fn a_drain_owes_no_healthy_successor_for_a_task_that_was_never_healthy() {
+    let mut services = web(1, &["forever"], None);
+    let test = Some(HealthTest::Command(vec!["unfit".into()]));
+    services[0].1.container.health = Some(HealthCheck { test, ..HealthCheck::default() });
+    let mut cluster = TestCluster::new(7, 2);
+    cluster.deploy(APP, services);
+    cluster.run(10_000);
+
+    let home = cluster.by_machine(APP).iter().position(|count| *count == 1).unwrap();
+    drain(&mut cluster, home);
+    cluster.wait("the end", 60_000, |cluster| result(cluster, home).state != ChangeState::Open);
+    assert_eq!(result(&cluster, home).state, ChangeState::Succeeded);
 }
 
 #[test]

@@ -43,6 +43,7 @@ impl State {
         let app = self.index.claim_shared(cx.now().ms, owner, id, after.clone(), shared);
         app.iter().for_each(|app| self.confined.touch(app));
         self.time_successor(cx.now().ms, id, before.as_deref(), after.as_deref());
+        self.note_unready_stop(&owner, id, before.as_deref(), after.as_deref());
         let is_run = |app: &AppId| app.is_drawn() && !app.is_framework();
         if let Some(run) = after.as_ref().filter(|claim| claim.state.has_ended() && is_run(&claim.task.app)) {
             self.index.run_ended(run.clone());

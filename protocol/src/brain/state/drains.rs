@@ -4,7 +4,7 @@ use super::State;
 use crate::base::codec::decode;
 use crate::base::ids::{ClaimId, PeerId};
 use crate::model::setting::{CLUSTER, Topic, key};
-use crate::model::{Claim, ClaimState};
+use crate::model::{Claim, ClaimState, Health};
 use crate::steward::drain::Drains;
 
 impl State {
@@ -36,6 +36,32 @@ impl State {
     /// When this peer saw the successor of a drained task become ready, in monotonic ms.
     pub(crate) fn successor_ready_ms(&self, id: &ClaimId) -> Option<u64> {
         self.ready_successors.get(id).copied()
+    }
+
+    /// Notes when a task that is not ready begins to stop on a draining machine.
+    pub(super) fn note_unready_stop(
+        &mut self,
+        owner: &PeerId,
+        id: ClaimId,
+        before: Option<&Claim>,
+        after: Option<&Claim>,
+    ) {
+        let Some(after) = after else {
+            self.unready_at_stop.remove(&id);
+            return;
+        };
+        let Some(before) = before.filter(|before| before.state == ClaimState::Running) else { return };
+
+        // This peer may have missed the record in which the task became ready.
+        let was_ready = before.health.serves() || (after.state == ClaimState::Stopping && after.health.serves());
+        if after.state >= ClaimState::Stopping && !was_ready && self.is_draining(owner) {
+            self.unready_at_stop.insert(id, before.health);
+        }
+    }
+
+    /// The last health of a drained task, if this peer saw it stop while it was not ready.
+    pub(crate) fn unready_at_stop(&self, id: &ClaimId) -> Option<Health> {
+        self.unready_at_stop.get(id).copied()
     }
 
     /// Whether a machine's working tasks stay for as long as their successors fail.

@@ -65,7 +65,7 @@ use crate::ledger::store_op::StoreOp;
 use crate::ledger::sync::Records;
 use crate::ledger::{Document, Ledger, Responder};
 use crate::model::constraint::Constraint;
-use crate::model::{AppSpec, ServiceSpec};
+use crate::model::{AppSpec, Health, ServiceSpec};
 use crate::placement::mix::Mix;
 use crate::placement::scarcity::Scarcity;
 pub(super) use applied::{Applied, ClaimChange};
@@ -86,6 +86,8 @@ pub(crate) struct State {
     routes: Arc<routes::RouteIndex>,
     /// Since when the successors of drained tasks have been ready, in monotonic ms. A claim has only its start time.
     ready_successors: BTreeMap<ClaimId, u64>,
+    /// The health of the tasks that a drain has stopped while they were not ready. An ended claim has no health.
+    unready_at_stop: BTreeMap<ClaimId, Health>,
     /// The highest protocol floor of any owner.
     floor: Option<ProtocolFloor>,
     /// Documents that are open in memory, least recently used first.
