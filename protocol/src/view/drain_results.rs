@@ -5,11 +5,12 @@
 use super::drains::Survey;
 use super::{Reach, View};
 use crate::api::{ChangeResult, ChangeState};
-use crate::base::ids::PeerId;
+use crate::base::ids::{PeerId, TaskId};
 use crate::base::time::rfc3339;
 use crate::brain::volumes;
 use crate::ledger::index::ClaimEntry;
-use crate::model::{Claim, ClaimState, Health, ServiceSpec};
+use crate::model::{Claim, ClaimState, Health, Mode, ServiceSpec};
+use crate::steward::array;
 use crate::steward::drain::{Blame, Drain, DrainEnd, Drains, Ending};
 use crate::steward::failures::has_failed;
 use crate::steward::slot::{ran_ms, serves};
@@ -223,6 +224,55 @@ impl View<'_> {
             )
         };
         Some((text, Blame { service: claim.task.service.clone(), task, claim: successor.claim.id.hex() }))
+    }
+
+    /// Describes a stand-in that holds a drain up, or that a forced drain has stopped although nothing else works.
+    pub(super) fn survey_stand_in(&self, peer: &PeerId, claim: &Claim, drain: &Drain, survey: &mut Survey) {
+        let task = &claim.task;
+        let Some(spec) = self.brain.state().desired_service(&task.app, &task.service) else { return };
+        let is_surplus = spec.replicas > 0 && task.slot.parse::<u32>().is_ok_and(|number| number > spec.replicas);
+        if !is_surplus || spec.mode != Mode::Replicated || spec.is_batch() || !self.was_ready(claim) {
+            return;
+        }
+        let Some(slots) = self.brain.index().slots(&task.app, &task.service) else { return };
+
+        // Every task of a kept slot counts as a successor of the stand-in.
+        let kept = slots.keys().filter(|slot| array::is_own(slot, spec.replicas));
+        let origins = kept.map(|slot| Claim {
+            task: TaskId { slot: slot.clone(), ..task.clone() },
+            attempt: 0,
+            ..Claim::default()
+        });
+        let (working, broken): (Vec<Claim>, Vec<Claim>) =
+            origins.partition(|origin| self.has_stable_successor(origin, spec));
+
+        let title = |task: &TaskId| self.titled(&task.app.namespace, task.to_string());
+        let machine = self.name_of(peer);
+        if claim.state == ClaimState::Running && self.brain.state().holds_drain(peer) {
+            let failing = broken.iter().find_map(|origin| self.failing_successor(origin, spec, Some(drain)));
+            let Some((entry, cause)) = failing else { return };
+            let blamed = title(&entry.claim.task);
+            survey.report.obstacles.push(format!(
+                "{} keeps running on {machine}, because it stands in for {blamed}, which {cause}; \
+                 `rialto machine drain {machine} --force` stops it anyway",
+                title(task)
+            ));
+            survey.blame.get_or_insert(Blame {
+                service: task.service.clone(),
+                task: blamed,
+                claim: entry.claim.id.hex(),
+            });
+            return;
+        }
+
+        let is_forced_out =
+            drain.is_forced && claim.state == ClaimState::Stopped && claim.ended_at >= Some(drain.since);
+        let has_crashes = broken.iter().any(|origin| self.successors(origin).any(has_failed));
+        let is_unserved = broken.iter().all(|origin| self.working_heirs(origin).next().is_none());
+        if is_forced_out && working.is_empty() && (has_crashes || is_unserved) && !self.sleeps(&task.app, &task.service)
+        {
+            survey.outages.push(format!("{} has left {machine}, and no other task of its service works", title(task)));
+        }
     }
 
     /// The successor that shows that waiting will not help, with what is wrong with it.

@@ -240,6 +240,29 @@ fn a_drain_owes_no_healthy_successor_for_a_task_that_was_never_healthy() {
 }
 
 #[test]
+fn a_drain_fails_if_a_stand_in_holds_it_up_or_is_forced_out() {
+    let mut cluster = started(3, 3, None, None);
+    cluster.deploy(APP, web(3, &["fail", "3"], None));
+    cluster.run(10_000);
+    cluster.scale(APP, 1);
+    cluster.run(30_000);
+    let works = |at: &usize| cluster.containers(*at, APP).into_iter().any(|one| one.spec.command == ["forever"]);
+    let home = (0..3).find(works).unwrap();
+
+    drain(&mut cluster, home);
+    cluster.wait("the verdict", 150_000, |cluster| result(cluster, home).state == ChangeState::Failed);
+    assert_eq!(result(&cluster, home).task.as_deref(), Some("shop.web.1"));
+    assert_eq!(working(&cluster), ["2"]);
+
+    force(&mut cluster, home);
+    cluster.wait("the stop", 90_000, |cluster| working(cluster).is_empty());
+    cluster
+        .wait("the end", 60_000, |cluster| cluster.view(home).open_drain().is_some_and(|open| open.verdict.is_some()));
+    record(&mut cluster, home);
+    assert_eq!(result(&cluster, home).state, ChangeState::Failed);
+}
+
+#[test]
 fn the_injected_bug_gives_up_a_working_task() {
     let (mut cluster, home) = with_bad_machine(Some(OutageBug::GiveUpHandover));
     drain(&mut cluster, home);

@@ -16,7 +16,7 @@ use crate::model::{ClaimState, Health, Mode};
 use crate::steward::failures::has_failed;
 use crate::steward::readiness::Readiness;
 use crate::steward::rollout::{self, Probation};
-use crate::steward::slot::{loss_of, restore, serves};
+use crate::steward::slot::{FORCE_POLL_MS, loss_of, restore, serves};
 use crate::wire::StopReason;
 
 /// Whether the service has a working task on a draining machine whose successors fail.
@@ -77,6 +77,11 @@ impl<C: ClusterState> Pass<'_, C> {
         candidates.order_by_key(|(rank, _)| *rank);
         let stand_ins: BTreeSet<ClaimId> = candidates.iter().take(broken).map(|(_, claim)| *claim).collect();
         plan.stop.retain(|(_, claim, _)| !stand_ins.contains(claim));
+
+        // A drain that is held up can be forced at any time.
+        if candidates.iter().take(broken).any(|((_, _, is_leaving, _), _)| *is_leaving) {
+            plan.look(self.now.ms.saturating_add(FORCE_POLL_MS));
+        }
         !stand_ins.is_empty()
     }
 
