@@ -128,6 +128,28 @@ fn a_pass_through_leads_to_the_port_of_each_revision() {
 }
 
 #[test]
+fn a_restored_version_need_not_listen_at_the_port_of_a_later_route() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, "default/shop/web", routed(2, 80, &[("a.test", "/")])).unwrap();
+    cluster.wait("both tasks", 30_000, |cluster| cluster.running("shop") == 2);
+    cluster.run(10_000);
+
+    let mut next = routed(2, 9000, &[("b.test", "/")]);
+    next.environment.insert("VERSION".into(), "2".into());
+    next.rollout.canary = 1;
+    deploy(&mut cluster, "default/shop/web", next).unwrap();
+    cluster.run(30_000);
+
+    // A slot that is added while the canary waits gets the earlier version.
+    cluster.scale("shop", 3);
+    cluster.wait("the third task", 60_000, |cluster| cluster.running("shop") == 3);
+    let mut live = (0..3).flat_map(|machine| cluster.containers(machine, "shop"));
+    let third = live.find(|one| one.spec.task.slot == "3").unwrap();
+    assert!(!third.spec.environment.contains_key("VERSION"));
+    assert!(third.spec.container.options().required_ports.is_empty());
+}
+
+#[test]
 fn forward_authentication_asks_some_tasks_of_its_own_namespace() {
     let mut cluster = cluster();
     let asking = r#""forward_auth":{"app":"sso","service":"gate","port":9000,"path":"/"}"#;

@@ -103,7 +103,9 @@ pub(super) fn required_ports(env: &Env, outgoing: &Outgoing, claim: &Claim, spec
         return Vec::new();
     }
 
-    let mut required = env.state.route_ports_of(claim);
+    // A version that is restored during a later rollout need not listen at the ports of that rollout's routes.
+    let is_current = document.revisions.get(&task.service).is_none_or(|revision| *revision == claim.revision);
+    let mut required = if is_current || !has_run(env, claim) { env.state.route_ports_of(claim) } else { Vec::new() };
 
     // The probe runs inside the task, so it also passes through loopback.
     let test = spec.container.health.as_ref().and_then(|check| check.test.as_ref());
@@ -128,6 +130,13 @@ pub(super) fn required_ports(env: &Env, outgoing: &Outgoing, claim: &Claim, spec
 /// ready.
 pub(super) fn are_closed_ports_reported(env: &Env) -> bool {
     env.state.older_than(PROTOCOL_V6).is_empty()
+}
+
+/// Whether a task of a claim's revision has started before. If not, the award may have overtaken its deploy.
+fn has_run(env: &Env, claim: &Claim) -> bool {
+    let slots = env.state.index().slots(&claim.task.app, &claim.task.service);
+    let mut entries = slots.into_iter().flat_map(|slots| slots.values()).flatten();
+    entries.any(|entry| entry.claim.revision == claim.revision && entry.claim.started_at.is_some())
 }
 
 fn is_watched(port: &PortBinding) -> bool {
