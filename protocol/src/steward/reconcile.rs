@@ -332,6 +332,7 @@ impl<C: ClusterState> Pass<'_, C> {
             overdue,
             // Only a slot with several claims has a handover.
             handover_ms: if entries.len() > 1 { self.handover_ms() } else { 0 },
+            is_erring: self.is_erring(),
             cluster,
             readiness,
         };

@@ -80,6 +80,8 @@ pub struct SlotContext<'a, S> {
     pub overdue: bool,
     /// How long a successor must have been ready before the working task that it replaces stops, in ms.
     pub(super) handover_ms: u64,
+    /// Whether the rollout has stopped because the current revision answers with too many errors.
+    pub(super) is_erring: bool,
     pub cluster: &'a S,
     pub(super) readiness: &'a Readiness,
 }
@@ -396,6 +398,10 @@ impl<S: ClusterState> SlotContext<'_, S> {
                 (is_dispensable || self.overdue, StopReason::Draining)
             } else if self.spec.is_batch() || self.spec.gang {
                 (is_dispensable, StopReason::Outdated)
+            } else if self.is_erring && serves(loser) {
+                // The handover goes on if a user resumes the rollout.
+                plan.look(self.now.ms.saturating_add(FORCE_POLL_MS));
+                (false, StopReason::Outdated)
             } else {
                 (!serves(loser) || self.has_taken_over(winner, loser, plan), StopReason::Outdated)
             };

@@ -135,6 +135,25 @@ fn promotion_ends_the_canaries_share_and_a_limit_can_pause() {
 }
 
 #[test]
+fn a_limit_that_pauses_keeps_the_old_task_of_a_handover() {
+    let mut cluster = deployed(6, guarded("1", 0, true));
+    let mut web = guarded("2", 0, true);
+    let order = rialto_protocol::model::Sequence::StartFirst;
+    web.rollout.update = Some(Pace { order, monitor_ms: 20_000, ..Pace::default() });
+    cluster.deploy(APP, vec![("web", web)]);
+    cluster.wait("the successor", 30_000, |cluster| cluster.running(APP) == 4);
+    cluster.run(2_000);
+
+    let new = revision(&cluster);
+    respond(&mut cluster, (new, 100, 100), 40_000);
+    assert_eq!((phase(&cluster).as_str(), cluster.running(APP)), ("failed", 4));
+
+    let (change, author) = (ChangeId([200; 16]), "test".to_string());
+    cluster.ask(Request::Rollout { change, author, app: APP.into(), service: None, word: RolloutCommand::Resume });
+    cluster.wait("the end", 120_000, |cluster| phase(cluster) == "done" && cluster.running(APP) == 3);
+}
+
+#[test]
 fn errors_count_until_the_last_task_has_been_monitored() {
     for (after_ms, is_rolled_back) in [(15_000, true), (25_000, false)] {
         let mut cluster = deployed(6, guarded("1", 0, false));

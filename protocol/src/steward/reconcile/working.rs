@@ -156,6 +156,14 @@ impl<C: ClusterState> Pass<'_, C> {
         if self.is_rollback() { self.monitor_ms().min(MONITOR_MS) } else { self.monitor_ms() }
     }
 
+    /// Whether the rollout has stopped, and its revision has exceeded the limit on 5xx responses.
+    pub(super) fn is_erring(&self) -> bool {
+        let Work { revision, progress, .. } = *self.work;
+        let is_halted =
+            progress.is_some_and(|held| held.to == revision && matches!(held.phase, Phase::Failed | Phase::Paused));
+        is_halted && self.readiness.errors.is_some()
+    }
+
     fn is_rollback(&self) -> bool {
         let Work { spec, revision, order, progress, .. } = *self.work;
         rollout::is_rollback(spec, revision, order, progress)
