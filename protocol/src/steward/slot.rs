@@ -425,7 +425,8 @@ impl<S: ClusterState> SlotContext<'_, S> {
         }
 
         // A revision stays a rollback after its rollout, but a drain that moves its tasks has no reason to hurry.
-        let is_move = self.is_current(task) && !self.readiness.has_sidecars;
+        // In a drain, the successor's sidecars also start before the old task ends.
+        let is_move = self.is_current(task);
         let period_ms = if is_move { self.spec.stable_after_ms() } else { self.handover_ms };
 
         let stable_ms = self.readiness.stable_ms(successor, period_ms);

@@ -70,6 +70,20 @@ fn sidecars_follow_scaling_rollouts_and_a_drain() {
 }
 
 #[test]
+fn a_drain_keeps_an_owner_until_its_successor_is_stable() {
+    let mut cluster = TestCluster::new(1, 2);
+    deploy(&mut cluster, &APP.replace("replicas: 3", "replicas: 1, update_config: {monitor: 20s}"));
+    cluster.wait("the pair", 10_000, |cluster| has_pairs(cluster, 1, ""));
+    cluster.run(30_000);
+
+    let home = cluster.by_machine("shop").iter().position(|tasks| *tasks > 0).unwrap();
+    cluster.world.call(home, Request::Drain { on: true }).unwrap().unwrap();
+    cluster.run(15_000);
+    assert_eq!(cluster.by_machine("shop"), [2, 2]);
+    cluster.wait("the drain", 40_000, |cluster| cluster.by_machine("shop")[home] == 0 && has_pairs(cluster, 1, ""));
+}
+
+#[test]
 fn a_sidecar_stays_while_its_owner_waits_for_its_budget() {
     let mut cluster = TestCluster::new(2, 3);
     let guarded = APP.replace("node: 2", "node: 1").replace("OWNER]", "OWNER]\n    x-rialto: {max_unavailable: 0}");

@@ -147,7 +147,7 @@ impl<C: ClusterState> Pass<'_, C> {
 
     /// How long a successor must have been ready before the working task of its slot stops, in ms.
     pub(super) fn handover_ms(&self) -> u64 {
-        // The successor gets its sidecars only after the old task has ended.
+        // In a rollout, the successor gets its sidecars only after the old task has ended.
         if self.readiness.has_sidecars {
             return 0;
         }
