@@ -39,18 +39,34 @@ impl<'a> Release<'a> {
         }
     }
 
-    /// Whether the release has worked. A restart or a scaling may cover other services than those that failed, so only
-    /// the peer can tell whether it has made up for a failure.
+    /// Whether the peer has seen the whole app succeed with the release. A restart or a scaling may cover other services
+    /// than those that failed, so only the peer can tell whether it has made up for a failure.
+    fn is_confirmed(&self) -> bool {
+        self.later.iter().filter_map(|change| good_before(change)).any(|id| self.has(id))
+    }
+
+    /// Whether the release has worked.
     fn is_good(&self) -> bool {
-        let has_recovered = self.later.iter().filter_map(|change| good_before(change)).any(|id| self.has(id));
-        self.is_presumed_good() || state(self.first) == Some(ChangeState::Succeeded) || has_recovered
+        self.is_presumed_good() || state(self.first) == Some(ChangeState::Succeeded) || self.is_confirmed()
+    }
+
+    /// Whether the release has succeeded for its own services, and has left another one broken. The changes that
+    /// follow its end then still name an earlier release as the last good one.
+    fn is_partial(&self) -> bool {
+        let Some(own) = self.first.result.as_ref().filter(|own| own.state == ChangeState::Succeeded) else {
+            return false;
+        };
+        let mut later = self.later.iter().filter_map(|change| change.result.as_ref());
+        !self.is_confirmed()
+            && later.any(|result| result.last_good.is_some() && own.ended_at.as_ref() <= Some(&result.asked_at))
     }
 
     /// Whether the release has failed or is unfinished, so that it is what a rollback should undo. A scaling that has
-    /// cut it short decides in its place, but a stop succeeds with any release.
+    /// cut it short decides in its place once it has ended, but a stop succeeds with any release.
     fn is_bad(&self, is_stopped: bool) -> bool {
         let is_cut_short = matches!(state(self.first), Some(ChangeState::Superseded | ChangeState::Cancelled));
-        !self.is_good() && (!is_cut_short || is_stopped || self.is_followed_by(ChangeState::Failed))
+        let is_doubtful = self.is_followed_by(ChangeState::Failed) || self.is_followed_by(ChangeState::Open);
+        self.is_partial() || (!self.is_good() && (!is_cut_short || is_stopped || is_doubtful))
     }
 
     /// The revision that has the release with its last replica counts.
@@ -129,6 +145,9 @@ mod tests {
             ("deploy:succeeded deploy:failed deploy:superseded deploy:failed", Some("0")),
             ("deploy:succeeded scale:succeeded deploy:failed restart:failed scale:succeeded", Some("1")),
             ("deploy:succeeded deploy:superseded scale:failed", Some("0")),
+            ("deploy:succeeded deploy:superseded:0 scale:open:0", Some("0")),
+            ("deploy:succeeded deploy:failed:0 deploy:succeeded:0 scale:failed:0", Some("0")),
+            ("deploy:succeeded deploy:succeeded:0 scale:failed:1", None),
             ("deploy:succeeded deploy:superseded restart:succeeded:0 deploy:open:2", Some("1")),
             ("deploy:succeeded deploy:failed:0 restart:succeeded:0 deploy:failed:0", Some("0")),
             ("deploy:succeeded deploy:failed:0 deploy:succeeded:0 deploy:failed:0", Some("0")),
