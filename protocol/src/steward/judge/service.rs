@@ -104,6 +104,9 @@ impl Service<'_> {
         }
 
         let status = if spec.is_batch() { self.of_job(spec, tally) } else { self.of_server(spec, tally, rollout) };
+        if matches!(status, Status::AwaitsPromotion) && self.case.request.kind == "scale" {
+            return self.empty_slot(&slots).map_or(status, |reason| waits(spec, reason));
+        }
         if !matches!(status, Status::Done | Status::JobRuns) {
             return status;
         }
@@ -387,6 +390,13 @@ impl Service<'_> {
             Some(reason) if tally.settling == 0 => waits(spec, reason),
             _ => Status::Settles(format!("the job {job} has just started")),
         }
+    }
+
+    /// Names a slot in which no task of any revision serves. The slots beyond the canaries get the old revision.
+    fn empty_slot(&self, slots: &[String]) -> Option<String> {
+        let claims = self.facts.claims(self.name);
+        let empty = slots.iter().find(|name| !claims.get(*name).into_iter().flatten().any(slot::serves))?;
+        Some(format!("{}.{empty} is not ready{}", self.full_name(), detail(self.facts.obstacle(self.name).as_deref())))
     }
 
     /// Names a task that the change ends, and that still runs. Runs keep their revision, and no one knows about the tasks

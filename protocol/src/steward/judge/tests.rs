@@ -183,6 +183,23 @@ fn canaries_await_promotion_once_they_are_stable() {
 }
 
 #[test]
+fn canaries_do_not_end_the_wait_for_added_replicas() {
+    let (mut scene, timers) = (Scene::new(Restart::Always), &mut Timers::default());
+    scene.request.kind = "scale".into();
+    scene.request.targets.get_mut("web").unwrap().replicas = 2;
+    scene.web().replicas = 2;
+    scene.web().rollout.canary = 1;
+    scene.set(1, 2, ClaimState::Running, None).health = Health::Healthy;
+    scene.progress = Some(Progress { to: 2, phase: Phase::Canary, ..Progress::default() });
+    assert_eq!(scene.waiting(0, timers).reason, "shop.web.2 is not ready: no room");
+
+    let mut old = scene.claims["1"][0].clone();
+    Arc::make_mut(&mut old.claim).revision = 1;
+    scene.claims.insert("2".into(), vec![old]);
+    assert_eq!(scene.waiting(0, timers).awaits_promotion, ["web"]);
+}
+
+#[test]
 fn a_job_must_start_at_this_revision_and_an_awaited_one_must_succeed() {
     let (mut scene, timers) = (Scene::new(Restart::No), &mut Timers::default());
     scene.set(1, 1, ClaimState::Exited, Some(0));
