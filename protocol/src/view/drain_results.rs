@@ -7,13 +7,14 @@ use super::{Reach, View};
 use crate::api::{ChangeResult, ChangeState};
 use crate::base::ids::{PeerId, TaskId};
 use crate::base::time::rfc3339;
-use crate::brain::volumes;
+use crate::brain::{revision_of, volumes};
 use crate::ledger::index::ClaimEntry;
 use crate::model::{Claim, ClaimState, Health, Mode, ServiceSpec};
 use crate::steward::array;
 use crate::steward::drain::{Blame, Drain, DrainEnd, Drains, Ending};
 use crate::steward::failures::has_failed;
 use crate::steward::slot::{ran_ms, serves};
+use crate::wire::StopReason;
 
 /// A drain fails if successors still fail this long after its request, in ms. Until then, another machine may work.
 const FAILING_MS: u64 = 20_000;
@@ -192,6 +193,27 @@ impl View<'_> {
 
         let service = self.titled(&task.app.namespace, format!("{}.{}", task.app.name, task.service));
         Some(format!("{} is empty, but {service} is down: no other machine can take it ({why})", self.name_of(peer)))
+    }
+
+    /// Describes the outage of a drained server whose successor has failed, and is not restarted.
+    pub(super) fn final_failure(&self, peer: &PeerId, claim: &Claim, drain: &Drain) -> Option<String> {
+        if !claim.state.has_ended() || StopReason::of_claim(claim) != Some(StopReason::Draining) {
+            return None;
+        }
+        let task = &claim.task;
+        let spec = self.owed_successor(claim, Some(drain)).filter(|spec| spec.is_ending_server())?;
+        let last = self.successors(claim).max_by_key(|entry| entry.claim.attempt)?;
+        if !has_failed(last) || last.claim.exit_code == Some(0) {
+            return None;
+        }
+
+        let document = self.brain.documents().get(&task.app)?;
+        if !self.is_finished(document, &task.service, revision_of(document, &task.service, spec), &task.slot) {
+            return None;
+        }
+        let name = self.titled(&task.app.namespace, task.to_string());
+        let (machine, other) = (self.name_of(peer), self.name_of(&last.owner));
+        Some(format!("{name} has left {machine}, but its replacement has failed on {other}, and is not restarted"))
     }
 
     /// Describes how the successors of a drained task fail, if they do.

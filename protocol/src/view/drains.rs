@@ -93,6 +93,7 @@ impl View<'_> {
             let is_visible = self.only(reach).is_none_or(|only| only == task.app.namespace);
             if let Some(drain) = drain.as_ref().filter(|_| is_visible && draining) {
                 self.survey_stand_in(peer, claim, drain, &mut survey);
+                survey.outages.extend(self.final_failure(peer, claim, drain));
             }
             if is_visible && (!claim.state.has_ended() || draining && self.is_displaced(claim, drain.as_ref())) {
                 let kept = services.entry((&task.app, &task.service)).or_default().entry(&task.slot).or_insert(claim);

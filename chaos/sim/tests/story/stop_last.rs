@@ -4,7 +4,7 @@ use rialto_protocol::api::{ChangeResult, ChangeState};
 use rialto_protocol::base::injected_bug::OutageBug;
 use rialto_protocol::event::{ClientRequest, Input, Request};
 use rialto_protocol::model::health::{HealthCheck, HealthTest};
-use rialto_protocol::model::{FailureAction, OnHeal, Pace, Sequence, ServiceSpec};
+use rialto_protocol::model::{FailureAction, OnHeal, Pace, PortSpec, Restart, Sequence, ServiceSpec};
 use rialto_protocol::steward::drain::DrainChange;
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -258,6 +258,23 @@ fn a_drain_fails_if_a_stand_in_holds_it_up_or_is_forced_out() {
     cluster.wait("the stop", 90_000, |cluster| working(cluster).is_empty());
     cluster
         .wait("the end", 60_000, |cluster| cluster.view(home).open_drain().is_some_and(|open| open.verdict.is_some()));
+    record(&mut cluster, home);
+    assert_eq!(result(&cluster, home).state, ChangeState::Failed);
+}
+
+#[test]
+fn a_forced_drain_fails_if_the_successor_fails_for_good() {
+    let mut services = web(1, &["forever"], None);
+    services[0].1.restart = Restart::No;
+    services[0].1.ports = vec![PortSpec { container: 80, protocol: "tcp".into(), ..PortSpec::default() }];
+    let mut cluster = TestCluster::new(7, 2);
+    cluster.deploy(APP, services);
+    cluster.run(15_000);
+
+    let home = cluster.by_machine(APP).iter().position(|count| *count == 1).unwrap();
+    cluster.world.machines[1 - home].executor.crashes = Some("forever".into());
+    force(&mut cluster, home);
+    cluster.run(150_000);
     record(&mut cluster, home);
     assert_eq!(result(&cluster, home).state, ChangeState::Failed);
 }
