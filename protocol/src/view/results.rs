@@ -169,6 +169,12 @@ impl View<'_> {
         Some(self.with_verdict(document, "", request, verdict))
     }
 
+    /// Whether the change with this full ID has set the number of a service's replicas.
+    pub fn is_scaled_by(&self, app: &str, service: &str, id: &str) -> bool {
+        let request = self.living_of(Some(app)).next().and_then(|(_, document)| document.results().request(id));
+        request.and_then(|request| request.targets.get(service)).is_some_and(|target| target.is_scaled)
+    }
+
     /// Whether a service was stopped before any change had succeeded with its present revision.
     pub fn is_stopped_unproven(&self, app: &str, service: &str) -> bool {
         let Some((_, document)) = self.living_of(Some(app)).next() else { return false };

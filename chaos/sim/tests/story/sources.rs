@@ -1,6 +1,7 @@
 //! Tests that followers keep an app at the last good commit of a branch, through slow fetches, crashes and partitions.
 
 use rialto_operations::sources::{SourceRow, SourceState, Status, failures, worker_key};
+use rialto_protocol::api::ChangeState;
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::RolloutCommand;
@@ -108,6 +109,29 @@ fn drift_outlasts_a_change_of_worker_and_ends_with_a_sync() {
     assert_eq!(story.cluster.view(0).reports::<Status>().len(), 1, "the interim worker deletes its report");
     story.driver.set_source(&mut story.cluster.world, 0, 1);
     story.settle(SourceState::Synced, 0);
+}
+
+#[test]
+fn a_deploy_that_only_scales_is_synced_once_it_has_succeeded() {
+    let mut story = Story::new(8, Content::Good);
+    story.settle(SourceState::Synced, 0);
+    story.cluster.scale(APP, 1);
+    story.run(10_000);
+
+    story.driver.set_source(&mut story.cluster.world, 0, 1);
+    let worker = story.worker();
+    let is_synced = |story: &Story| {
+        story.cluster.view(worker).app_spec(APP).unwrap().services["web"].replicas == 2
+            && story.driver.row(&story.cluster.world, worker).unwrap().state == SourceState::Synced
+    };
+    while !is_synced(&story) {
+        assert!(story.cluster.world.now_ms() < 180_000);
+        story.run(TICK_MS);
+    }
+
+    let revisions = story.cluster.view(worker).typed_history(APP, false).unwrap().revisions;
+    let last = revisions.into_iter().rev().find_map(|revision| revision.result).unwrap();
+    assert_eq!((last.kind.as_str(), last.state), ("deploy", ChangeState::Succeeded));
 }
 
 #[test]

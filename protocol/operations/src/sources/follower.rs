@@ -372,10 +372,14 @@ impl Follower {
 
                 // A commit that changed nothing has no change of its own, and a stuck release has outlived its result.
                 let own = scene.changes.latest_own().filter(|own| own.kind == ChangeKind::Deploy);
-                let change = own.map(|own| own.row.revision.as_str());
-                let change = change.filter(|id| *id == release.revision && release.phase == Phase::Rolling);
+                let own = own.map(|own| own.row.revision.as_str()).filter(|id| *id == release.revision);
+                let change = own.filter(|_| release.phase == Phase::Rolling);
 
-                let services = services_without(&spec, proven);
+                // A revision does not include the number of replicas.
+                let revised = services_without(&spec, proven);
+                let is_scaled = |name: &str| own.is_some_and(|id| scene.view.is_scaled_by(scene.app, name, id));
+                let changed = spec.services.keys().filter(|name| revised.contains(*name) || is_scaled(name.as_str()));
+                let services = changed.cloned().collect();
                 let deploy = Deploy { app: scene.app, change, services, since: release.since };
                 self.result.look(scene.view, deploy, scene.now_ms)
             }
