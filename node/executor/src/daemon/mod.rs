@@ -15,6 +15,7 @@
 //! | `shim_client` | The client side of a shim's control socket |
 //! | `adopt` | Takes over the tasks of an earlier run |
 //! | `health`, `port_readiness` | Health checks, and readiness of tasks without a check |
+//! | `listeners`, `ipv4_probe` | Whether clients reach a listener at its address; whether one on `::` accepts IPv4 |
 //! | `open_requests`, `socket_table` | Waits for the requests of a stopping task; reads the sockets of a task |
 //! | `deadlines` | Lease deadlines on their way to shims |
 //! | `sessions`, `logs`, `stats` | Exec, attach and copy; logs; resource usage |
@@ -32,6 +33,8 @@ mod etc;
 mod fork_client;
 mod health;
 mod health_tls;
+mod ipv4_probe;
+mod listeners;
 pub mod logs;
 mod memory_guard;
 pub(super) mod messages;

@@ -2,14 +2,15 @@
 //!
 //! A task is not ready until others can reach its [required ports](rialto_data::model::TaskOptions::required_ports). A
 //! task without a health check also gets some time to open its other ports, because earlier connections would be refused.
-//! Those that stay closed are reported. The check reads the kernel's socket tables and never connects to the task.
+//! Those that stay closed are reported. The check reads the kernel's socket tables, and gives the task no connection.
 
+use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_data::base::ids::ClaimId;
+use rialto_data::model::Health;
 use rialto_data::model::health::HealthTest;
-use rialto_data::model::{Health, closed_ports};
 use rialto_node_base::sys::process::{Process, wall_ms};
 use rialto_node_task::dir::{Image, Plan};
 use rialto_primitives::Backoff;
@@ -17,6 +18,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::health::HealthStatus;
+use super::ipv4_probe;
+use super::listeners::{self, Destination, Misbinding};
 use super::socket_table::{self, LISTEN, Socket};
 use crate::daemon::supervisor::Supervisor;
 
@@ -25,8 +28,9 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this time and the start period, a closed required port makes a task unhealthy. It ends shortly before a
 /// replacement's deadline, so that the failure has a cause.
 const REQUIRED_TIMEOUT: Duration = Duration::from_secs(110);
-/// How long a required port may be open only on loopback. Some databases do that while they initialize.
-const LOOPBACK_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a required port may have only listeners that nobody reaches. Some databases listen on loopback while they
+/// initialize.
+const MISBOUND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest polling intervals while a task is starting, and afterwards.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 const LATE_POLL_INTERVAL_MAX: Duration = Duration::from_secs(30);
@@ -42,16 +46,17 @@ struct ClosedPort {
     is_required: bool,
     /// Whether the app file names it. A task on the host network also gets a port that it has not asked for.
     is_declared: bool,
-    /// The task's age since which it listens only on loopback.
-    loopback_since: Option<Duration>,
+    destination: Destination,
+    /// Why nobody reaches the port's listeners. `None` if it has none.
+    misbinding: Option<Misbinding>,
+    /// The task's age since which the port has had such listeners.
+    misbound_since: Option<Duration>,
 }
 
 /// The state of a task's ports.
 #[derive(Debug, Default)]
 struct Ports {
     closed: Vec<ClosedPort>,
-    /// On the host network, the machine's own programs reach a listener on loopback.
-    accepts_loopback: bool,
     start_period: Duration,
     /// How often the socket tables have been read.
     readings: u32,
@@ -69,20 +74,29 @@ impl Ports {
             return Self::default();
         }
 
-        let is_declared = |number: u16| {
-            let text = number.to_string();
-            plan.environment.iter().any(|(name, value)| name.starts_with("RIALTO_PORT_") && *value == text)
-        };
+        let address = plan.environment.get("RIALTO_ADDRESS").and_then(|text| text.parse().ok());
         let port = |number: u16| {
+            let text = number.to_string();
+            let is_in_ports =
+                plan.environment.iter().any(|(name, value)| name.starts_with("RIALTO_PORT_") && *value == text);
             let is_required = plan.container.options().required_ports.contains(&number);
-            ClosedPort { number, is_required, is_declared: is_required || is_declared(number), loopback_since: None }
+            // Only a route requires a port outside `ports`. For one inside, the cause may be a probe or a predecessor.
+            let is_routed = is_required && !is_in_ports;
+            ClosedPort {
+                number,
+                is_required,
+                is_declared: is_required || is_in_ports,
+                destination: destination(address, plan.uses_host_network(), is_routed),
+                misbinding: None,
+                misbound_since: None,
+            }
         };
+
         let mut numbers = plan.listens.clone();
         numbers.sort_unstable();
         numbers.dedup();
         Self {
             closed: numbers.into_iter().map(port).collect(),
-            accepts_loopback: plan.uses_host_network(),
             start_period: Duration::from_millis(checks().find_map(|check| check.start_period_ms).unwrap_or(0)),
             readings: 0,
         }
@@ -93,19 +107,26 @@ impl Ports {
         if checked.health.serves() && !self.closed.is_empty() {
             let init = init.filter(|init| socket_table::is_used(*init));
             self.readings = self.readings.saturating_add(u32::from(init.is_some()));
-            self.take_in(&init.map(socket_table::of).unwrap_or_default(), age);
+            let is_refused = |address| init.is_some_and(|init| ipv4_probe::is_refused(init, address));
+            self.take_in(&init.map(socket_table::of).unwrap_or_default(), is_refused, age);
         }
         self.judge(checked, age)
     }
 
-    fn take_in(&mut self, sockets: &[Socket], age: Duration) {
-        let accepts_loopback = self.accepts_loopback;
+    fn take_in(&mut self, sockets: &[Socket], is_refused: impl Fn(SocketAddrV4) -> bool, age: Duration) {
         self.closed.retain_mut(|port| {
             let number = port.number;
-            let listeners = || sockets.iter().filter(move |socket| socket.state == LISTEN && socket.port == number);
-            let is_open = listeners().any(|socket| accepts_loopback || !socket.local.is_loopback());
-            port.loopback_since = listeners().next().map(|_| port.loopback_since.unwrap_or(age));
-            !is_open && (port.is_declared || age < LISTEN_TIMEOUT)
+            let mut misbinding = None;
+            for socket in sockets.iter().filter(|socket| socket.state == LISTEN && socket.port == number) {
+                match port.destination.check(socket.local, |address| is_refused(SocketAddrV4::new(address, number))) {
+                    Ok(()) => return false,
+                    Err(found) => misbinding = misbinding.max(Some(found)),
+                }
+            }
+
+            port.misbinding = misbinding;
+            port.misbound_since = misbinding.map(|_| port.misbound_since.unwrap_or(age));
+            port.is_declared || age < LISTEN_TIMEOUT
         });
     }
 
@@ -120,7 +141,7 @@ impl Ports {
         let required = || self.closed.iter().filter(|port| port.is_required);
         let is_overdue = |port: &ClosedPort| {
             age >= REQUIRED_TIMEOUT.saturating_add(self.start_period)
-                || port.loopback_since.is_some_and(|since| age.saturating_sub(since) >= LOOPBACK_TIMEOUT)
+                || port.misbound_since.is_some_and(|since| age.saturating_sub(since) >= MISBOUND_TIMEOUT)
         };
         let health = match required().next() {
             None => checked.health,
@@ -128,17 +149,24 @@ impl Ports {
             Some(_) => Health::Starting,
         };
 
-        let numbers = |on_loopback: bool| -> Vec<u16> {
-            let ports = self.closed.iter().filter(|port| port.is_declared);
-            ports.filter(|port| port.loopback_since.is_some() == on_loopback).map(|port| port.number).collect()
-        };
-        HealthStatus { health, ailment: closed_ports::describe(&numbers(false), &numbers(true)) }
+        let declared = self.closed.iter().filter(|port| port.is_declared);
+        let reported: Vec<_> = declared.map(|port| (port.number, port.misbinding)).collect();
+        HealthStatus { health, ailment: listeners::describe(&reported) }
     }
 
     /// The time until the next look.
     fn pause(&self, health: Health, age: Duration) -> Duration {
         let longest = if health == Health::Starting { POLL_INTERVAL_MAX } else { LATE_POLL_INTERVAL_MAX };
         (age / POLLS_PER_AGE).max(POLLS.delay(self.readings)).min(longest)
+    }
+}
+
+/// Where clients connect to a port. `address` is the task's own, or on the host network its machine's.
+fn destination(address: Option<IpAddr>, uses_host_network: bool, is_routed: bool) -> Destination {
+    match address {
+        Some(address) if !uses_host_network => Destination::Task(address),
+        Some(address) if is_routed => Destination::Machine(address),
+        _ => Destination::Any,
     }
 }
 
@@ -202,11 +230,18 @@ fn age_of(started_at: u64) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use rialto_data::model::closed_ports;
+
     use super::*;
 
     fn ports(number: u16, is_required: bool) -> Ports {
-        let closed = vec![ClosedPort { number, is_required, is_declared: true, loopback_since: None }];
-        Ports { closed, ..Ports::default() }
+        ports_at(number, is_required, Destination::Task([10, 208, 4, 2].into()))
+    }
+
+    fn ports_at(number: u16, is_required: bool, destination: Destination) -> Ports {
+        let port =
+            ClosedPort { number, is_required, is_declared: true, destination, misbinding: None, misbound_since: None };
+        Ports { closed: vec![port], ..Ports::default() }
     }
 
     fn listener(local: &str) -> [Socket; 1] {
@@ -214,7 +249,7 @@ mod tests {
     }
 
     fn after(ports: &mut Ports, sockets: &[Socket], checked: Health, seconds: u64) -> (Health, Option<String>) {
-        ports.take_in(sockets, Duration::from_secs(seconds));
+        ports.take_in(sockets, |_| false, Duration::from_secs(seconds));
         let status = ports.judge(&checked.into(), Duration::from_secs(seconds));
         (status.health, status.ailment)
     }
@@ -225,7 +260,7 @@ mod tests {
         let held = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = held.local_addr().unwrap().port();
         let is_ready = |init| {
-            let mut ports = Ports { accepts_loopback: true, ..ports(port, false) };
+            let mut ports = ports_at(port, false, Destination::Any);
             ports.look(Some(init), &HealthStatus::default(), Duration::ZERO).health.serves()
         };
         assert!(is_ready(me));
@@ -252,5 +287,31 @@ mod tests {
         let (mut local, closed) = (ports(80, true), closed_ports::describe(&[], &[80]));
         assert_eq!(after(&mut local, &listener("127.0.0.1"), Health::Healthy, 1), (Health::Starting, closed.clone()));
         assert_eq!(after(&mut local, &listener("127.0.0.1"), Health::Healthy, 31), (Health::Unhealthy, closed));
+    }
+
+    #[test]
+    fn a_listener_for_ipv6_alone_fails_a_task_until_one_for_ipv4_joins_it() {
+        let mut ports = ports(80, true);
+        let mut sockets: Vec<Socket> = ["::", "127.0.0.1"].into_iter().flat_map(listener).collect();
+        let mut look = |sockets: &[Socket], seconds| {
+            ports.take_in(sockets, |_| true, Duration::from_secs(seconds));
+            let status = ports.judge(&Health::Healthy.into(), Duration::from_secs(seconds));
+            (status.health, status.ailment)
+        };
+
+        let closed = listeners::describe(&[(80, Some(Misbinding::Ipv6Only))]);
+        assert_eq!(look(&sockets, 1), (Health::Starting, closed.clone()));
+        assert_eq!(look(&sockets, 31), (Health::Unhealthy, closed));
+
+        sockets.extend(listener("0.0.0.0"));
+        assert_eq!(look(&sockets, 32), (Health::Healthy, None));
+    }
+
+    #[test]
+    fn on_the_host_network_loopback_is_enough_without_a_route() {
+        for (is_routed, expected) in [(false, Health::Healthy), (true, Health::Starting)] {
+            let mut ports = ports_at(80, true, destination(Some([192, 0, 2, 1].into()), true, is_routed));
+            assert_eq!(after(&mut ports, &listener("127.0.0.1"), Health::Healthy, 1).0, expected);
+        }
     }
 }
