@@ -49,6 +49,11 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     }
     workload::batch(reader, &mut level, path, service, has_restart);
 
+    // A route makes a service a server, which the keys below may require.
+    if let Some(entry) = level.remove("routes") {
+        routes::read(reader, entry.value, &join(path, "routes"), service);
+    }
+
     if let Some(entry) = level.remove("autoscale") {
         autoscale::read(reader, entry.value, &join(path, "autoscale"), service);
     }
@@ -75,9 +80,6 @@ pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSp
     }
 
     read_outages(reader, &mut level, path, service);
-    if let Some(entry) = level.remove("routes") {
-        routes::read(reader, entry.value, &join(path, "routes"), service);
-    }
 }
 
 /// Parses the keys that say how the tasks compete for machines, and whether they start together, in order or alone.

@@ -14,7 +14,7 @@ use crate::model::route::{AUTO, ForwardAuth, Passthrough, RANGES_MAX, ROUTES_MAX
 use crate::model::route_forwarding::header_name;
 use crate::model::route_names::{self, address_range, path_prefix};
 
-/// Parses a service's routes. The other keys of the service must have been parsed.
+/// Parses a service's routes. Its ports, its network and its schedule must have been parsed.
 pub fn read(reader: &mut Reader, node: Node, path: &str, service: &mut ServiceSpec) {
     let mut options = service.options().clone();
     for item in reader.items(node, path, ROUTES_MAX) {

@@ -15,6 +15,7 @@ mod protection;
 mod replicas;
 mod routes;
 mod schema;
+mod servers;
 mod sidecars;
 mod syntax;
 mod wording;

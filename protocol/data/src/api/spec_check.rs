@@ -73,6 +73,13 @@ pub fn check(spec: &AppSpec) -> Result<(), SpecFault> {
         if let Err((field, message)) = check_service(service) {
             return Err(SpecFault::new(at(&field), message));
         }
+        // A service with a port can be a job because of the rest of its app, which `check_service` does not see.
+        if let Some(field) = service.server_only_field()
+            && spec.is_job(name)
+        {
+            let message = format!("a job cannot set {field}, and a single run or a service that must complete is one");
+            return Err(SpecFault::new(at(&format!(".{field}")), message));
+        }
         if spec.single_run && service.options().volumes().next().is_some() {
             let message = "a single run cannot set the options of a volume; deploy an app instead";
             return Err(SpecFault::new(at(".metadata.options.volumes"), message));

@@ -114,8 +114,11 @@ impl ServiceSpec {
     pub fn autoscale_fault(&self) -> Option<String> {
         let policy = self.autoscale?;
         let conflicts = [
-            (self.looks_like_job(), "a job cannot autoscale, because its tasks run to completion; set restart: always"),
-            (self.may_end(), "autoscaling needs restart: always, because a task that has ended would still count"),
+            (
+                self.looks_like_job(),
+                "a job cannot autoscale, because its tasks run to completion; a server needs a port, a route, a health \
+                 check or restart: always",
+            ),
             (self.mode == Mode::Global, "a global service cannot autoscale, because it has one task on each machine"),
             (self.gang, "a gang cannot autoscale, because its tasks start together"),
             (

@@ -179,9 +179,6 @@ impl ServiceSpec {
         if self.ordered && (!is_numbered || self.looks_like_job() || self.gang) {
             return fault("ordered", "only a long-running replicated service that is not a gang can start in order");
         }
-        if self.ordered && self.may_end() {
-            return fault("ordered", "only a service with restart: always can start in order");
-        }
         if !network.stable_address {
             return None;
         }

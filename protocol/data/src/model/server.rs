@@ -67,6 +67,16 @@ impl ServiceSpec {
 
         has_port || has_check || self.gets_requests()
     }
+
+    /// The first field that the service sets and that a job cannot have.
+    pub(crate) fn server_only_field(&self) -> Option<&'static str> {
+        let fields = [
+            ("autoscale", self.autoscale.is_some()),
+            ("ordered", self.ordered),
+            ("max_unavailable", self.rollout.max_unavailable.is_some()),
+        ];
+        fields.into_iter().find(|(_, is_set)| *is_set).map(|(field, _)| field)
+    }
 }
 
 impl AppSpec {
@@ -114,7 +124,8 @@ impl AppSpec {
     pub fn possible_jobs(&self) -> Vec<String> {
         let may_be_job = |name: &str, service: &ServiceSpec| {
             let is_evident = service.options().server || service.gets_requests() || service.rollout.update.is_some();
-            service.may_end() && !is_evident && self.serves(name, service)
+            let cannot_be_job = || service.server_only_field().is_some() || self.has_sidecar(name);
+            service.may_end() && !is_evident && !cannot_be_job() && self.serves(name, service)
         };
         let possible = self.services.iter().filter(|(name, service)| may_be_job(name, service));
         possible.map(|(name, _)| name.clone()).collect()
@@ -195,8 +206,10 @@ mod tests {
     fn an_unmarked_service_with_a_port_may_be_a_job() {
         let mut updated = web();
         updated.rollout.update = Some(crate::model::Pace::default());
+        let ordered = ServiceSpec { ordered: true, ..web() };
 
         assert_eq!(app(web(), None).possible_jobs(), ["main"]);
+        assert_eq!(app(ordered, None).possible_jobs(), [""; 0]);
         for spec in [app(web(), None).with_servers_marked(), app(updated, None), app(worker(), None)] {
             assert_eq!(spec.possible_jobs(), [""; 0]);
         }

@@ -71,12 +71,16 @@ impl AppSpec {
     pub fn sidecar_fault(&self, service: &ServiceSpec) -> Option<String> {
         let name = service.sidecar_of()?;
         let Some(owner) = self.services.get(name) else { return Some("the app has no such service".into()) };
+        let is_job = owner.looks_like_job() || self.is_job(name);
         let checks = [
             (owner.container.network.shared_with.is_none(), "the owner of a sidecar needs its own network"),
-            (!owner.looks_like_job() && !owner.gang, "a job or a gang cannot have a sidecar"),
-            (!owner.may_end(), "the owner of a sidecar needs restart: always"),
+            (!is_job && !owner.gang, "a job or a gang cannot have a sidecar"),
             (!owner.is_spare() && !service.is_spare(), "a spare service cannot have or be a sidecar"),
-            (!service.may_end(), "a sidecar must keep running; use pre_start for a command that ends"),
+            (
+                !service.may_end(),
+                "a sidecar needs restart: always, because one that has ended for good would not start next to its \
+                 owner's next task; use pre_start for a command that ends",
+            ),
             (
                 !service.gang && service.autoscale.is_none() && service.guard().is_none(),
                 "a sidecar follows its owner, so it cannot set gang, autoscale or singleton",
@@ -84,6 +88,11 @@ impl AppSpec {
             (service.rollout.max_unavailable.is_none(), "set max_unavailable on the sidecar's owner"),
         ];
         checks.into_iter().find(|(is_valid, _)| !is_valid).map(|(_, message)| message.to_string())
+    }
+
+    /// Whether some service is a sidecar of the service `name`.
+    pub(crate) fn has_sidecar(&self, name: &str) -> bool {
+        self.services.values().any(|other| other.sidecar_of() == Some(name))
     }
 
     /// Gives each sidecar the mode and the replica count of its owner.

@@ -33,6 +33,8 @@ enum Usage {
     Flag(&'static str, fn(&ServiceSpec) -> bool),
     /// Several features, with a function that names the first one that a service uses.
     FirstOf(fn(&ServiceSpec) -> Option<String>),
+    /// One feature, with a test of the whole app.
+    App(&'static str, fn(&AppSpec) -> bool),
     /// One feature, with a test of the app's name and of each service's name.
     Name(&'static str, fn(&str) -> bool),
 }
@@ -42,7 +44,7 @@ type Row = (u32, Usage, Option<Fallback>);
 
 /// Among features of the same version, messages name the one that comes first.
 const FEATURES: &[Row] = {
-    use Usage::{FirstOf, Flag, Name};
+    use Usage::{App, FirstOf, Flag, Name};
     &[
         (PROTOCOL_SAFETY, Flag("x-rialto.on_unhealthy", |one| one.on_unhealthy != OnUnhealthy::Keep), None),
         (PROTOCOL_SAFETY, Flag("x-rialto.autoscale", |one| one.autoscale.is_some()), None),
@@ -82,6 +84,9 @@ const FEATURES: &[Row] = {
         (PROTOCOL_V6, Flag("accepting no_rollback", |one| one.accepts("no_rollback")), None),
         (PROTOCOL_V6, Flag("max_unavailable with restart: no or on-failure", has_budget_and_may_end), None),
         (PROTOCOL_V6, Flag("a drill's command with restart: no or on-failure", has_drill_command_and_may_end), None),
+        (PROTOCOL_V6, Flag("autoscaling with restart: no or on-failure", autoscales_and_may_end), None),
+        (PROTOCOL_V6, Flag("ordered with restart: no or on-failure", |one| one.ordered && one.may_end()), None),
+        (PROTOCOL_V6, App("a sidecar's owner with restart: no or on-failure", has_owner_that_may_end), None),
         (PROTOCOL_V6, Flag("a server with restart: no or on-failure", |one| one.options().server), Some(ONLY_JOBS)),
         (PROTOCOL_V6, Flag("a job that resembles a server", ServiceSpec::is_stated_job), Some(UNSTATED_JOBS)),
     ]
@@ -129,6 +134,7 @@ fn highest(rows: &[Row], name: &str, spec: &AppSpec) -> Option<Requirement> {
         let feature = match usage {
             Usage::Flag(feature, is_used) => spec.services.values().any(is_used).then(|| feature.to_string()),
             Usage::FirstOf(first) => spec.services.values().find_map(first),
+            Usage::App(feature, is_used) => is_used(spec).then(|| feature.to_string()),
             Usage::Name(feature, is_used) => {
                 (is_used(name) || spec.services.keys().any(|name| is_used(name))).then(|| feature.to_string())
             }
@@ -149,6 +155,15 @@ fn has_budget_and_may_end(service: &ServiceSpec) -> bool {
 fn has_drill_command_and_may_end(service: &ServiceSpec) -> bool {
     let drill = service.options().drill.as_ref();
     service.may_end() && drill.is_some_and(|drill| !drill.command.is_empty() || !drill.load.is_empty())
+}
+
+fn autoscales_and_may_end(service: &ServiceSpec) -> bool {
+    service.autoscale.is_some() && service.may_end()
+}
+
+fn has_owner_that_may_end(spec: &AppSpec) -> bool {
+    let mut owners = spec.services.values().filter_map(|service| spec.services.get(service.sidecar_of()?));
+    owners.any(ServiceSpec::may_end)
 }
 
 fn has_docker_api(service: &ServiceSpec) -> bool {
