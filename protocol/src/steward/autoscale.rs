@@ -27,6 +27,8 @@ pub(crate) struct Load {
     pub measured: u32,
     /// Their summed use, in thousandths of one task's reservation.
     pub used: u64,
+    /// The number of slots whose task has ended, and which the restart policy does not start again.
+    pub finished: u32,
 }
 
 impl Load {
@@ -38,7 +40,8 @@ impl Load {
     /// The size that would bring the average use to the target.
     ///
     /// Tasks without a measurement can only dampen a change. They count as idle when the others are busy. When the
-    /// others are idle, running ones count as busy, and pending or starting ones are left out.
+    /// others are idle, running ones count as busy, and pending or starting ones are left out. A finished slot
+    /// will never take any load, so the service grows past it.
     pub fn recommend(&self, policy: &Autoscale, size: u32) -> u32 {
         let target = u64::from(policy.cpu_percent.max(1)) * 10;
         let allowed = |tasks: u32, percent: u64| target * u64::from(tasks) * percent / 100;
@@ -48,8 +51,8 @@ impl Load {
         let at_worst = self.used.saturating_add(u64::from(missing) * target.max(1_000));
         let wanted = if self.measured == 0 {
             size
-        } else if self.used > allowed(size, 100 + TOLERANCE_PERCENT) {
-            needed(self.used)
+        } else if self.used > allowed(size.saturating_sub(self.finished), 100 + TOLERANCE_PERCENT) {
+            needed(self.used).saturating_add(self.finished)
         } else if at_worst < allowed(started, 100 - TOLERANCE_PERCENT) {
             // The highest slots stop, so the remaining ones must include enough started tasks.
             let kept = policy.bound(needed(at_worst)) as usize;
@@ -138,11 +141,21 @@ mod tests {
                 started: (1..=measured + missing).collect(),
                 measured,
                 used: u64::from(measured) * percent * 10,
+                finished: 0,
             };
             assert_eq!(load.recommend(&policy(60), size), expected, "{case}");
         }
-        let idle = Load { started: [3, 4, 5].into(), measured: 3, used: 0 };
+        let idle = Load { started: [3, 4, 5].into(), measured: 3, used: 0, finished: 0 };
         assert_eq!(idle.recommend(&policy(60), 5), 3, "slots 1 and 2 are pending, so the task in slot 3 must stay");
+    }
+
+    #[test]
+    fn a_service_grows_past_its_finished_slots() {
+        let busy = Load { started: [2].into(), measured: 1, used: 1_000, finished: 1 };
+        assert_eq!(busy.recommend(&policy(60), 2), 3);
+
+        let shared = Load { started: [2, 3].into(), measured: 2, ..busy };
+        assert_eq!(shared.recommend(&policy(60), 3), 3);
     }
 
     /// Decides every three seconds. Returns the time and the new size of each step.

@@ -10,6 +10,7 @@ use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::Urgency;
 use crate::brain::edits;
 use crate::brain::env::Env;
+use crate::brain::rules::revision_of;
 use crate::ledger::Edit;
 use crate::ledger::index::ClaimEntry;
 use crate::model::autoscale::Autoscale;
@@ -169,7 +170,7 @@ impl Steward {
         // An unhealthy task counts, because overload may be the cause.
         let has_started =
             |entry: &&ClaimEntry| entry.claim.state == ClaimState::Running && entry.claim.health != Health::Starting;
-        let mut load = Load::default();
+        let mut load = Load { finished: finished_slots(env, app, service, size), ..Load::default() };
         let slots = env.state.index().slots(app, service).into_iter().flatten();
         for (slot, entries) in slots.filter(|(slot, _)| array::is_own(slot, size)) {
             let mut started = entries.iter().filter(has_started).peekable();
@@ -185,6 +186,16 @@ impl Steward {
         }
         load
     }
+}
+
+/// How many of the slots 1 to `size` of a service have their outcome, and so get no further task.
+fn finished_slots(env: &Env, app: &AppId, service: &str, size: u32) -> u32 {
+    let Some(document) = env.state.documents().get(app) else { return 0 };
+    let Some(spec) = document.spec.services.get(service).filter(|spec| spec.may_end()) else { return 0 };
+
+    let revision = revision_of(document, service, spec);
+    let outcomes = document.outcomes_of(service);
+    outcomes.filter(|outcome| outcome.revision == revision && array::is_own(&outcome.slot, size)).count() as u32
 }
 
 /// The policy and the size of a service. `None` if it does not autoscale or is stopped.
