@@ -27,7 +27,9 @@ export function appActions({ app, spec }) {
 
 /** @param {string} app @param {string} service @param {Api.ServiceSpec} spec */
 export function serviceActions(app, service, spec) {
-  const isJob = spec.schedule || spec.restart === "no" || spec.restart === "on-failure";
+  // The peer marks a server whose restart policy lets its tasks end.
+  const isServer = "server" in (spec.metadata?.options ?? {});
+  const isJob = spec.schedule || (!isServer && (spec.restart === "no" || spec.restart === "on-failure"));
   return (
     can("deployer") && [
       action("Scale", () => scale(app, service, spec), { small: true }),

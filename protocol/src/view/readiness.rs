@@ -116,12 +116,16 @@ impl View<'_> {
         let slots = self.due_slots(document, name);
         let short: Vec<_> = slots.iter().filter(|entries| !entries.iter().any(|entry| self.is_ready(entry))).collect();
         let ready = slots.len() - short.len();
+        // No slot is due either when all tasks of a server have ended for good.
+        let has_no_slot = || steward::shown_slots(&self.brain.env, app, document, name, spec).is_empty();
         let state = match () {
             // The tasks of one run may take turns.
             () if spec.schedule.is_some() => {
                 (ready == 0 && !short.is_empty()).then(|| "cannot start its run".into())?
             }
-            () if slots.is_empty() && spec.mode == Mode::Global && !spec.may_end() => "has no machine to run on".into(),
+            () if slots.is_empty() && spec.mode == Mode::Global && !spec.is_batch() && has_no_slot() => {
+                "has no machine to run on".into()
+            }
             () if short.is_empty() => {
                 slots.iter().find(|entries| self.is_unsteady(entries, revision_of(document, name, spec)))?;
                 "loses its tasks again and again".into()

@@ -4,7 +4,7 @@ use crate::api::{MoveState, VolumeMoveRow};
 use crate::base::ids::{MoveId, PeerId, TaskId, VolumeId};
 use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
-use crate::brain::{moves, volumes};
+use crate::brain::{moves, revision_of, volumes};
 use crate::ledger::index::volume_moves::MoveKey;
 use crate::membership::State;
 use crate::model::copy_records::ConversionPhase;
@@ -120,9 +120,16 @@ impl View<'_> {
         let claims = self.brain.index().slots(&task.app, &task.service).and_then(|slots| slots.get(&task.slot));
         let latest = claims.into_iter().flatten().max_by_key(|entry| entry.claim.attempt);
         let is_desired = |service: &ServiceSpec| {
-            service.mode == Mode::Replicated && !service.may_end() && array::is_own(&task.slot, service.replicas)
+            service.mode == Mode::Replicated && !service.is_batch() && array::is_own(&task.slot, service.replicas)
         };
-        service.is_some_and(is_desired)
+        let has_finished = |service: &ServiceSpec| {
+            self.brain.documents().get(&task.app).is_some_and(|document| {
+                let revision = revision_of(document, &task.service, service);
+                self.is_finished(document, &task.service, revision, &task.slot)
+            })
+        };
+
+        service.is_some_and(|service| is_desired(service) && !has_finished(service))
             && !self.sleeps(&task.app, &task.service)
             && !latest.is_some_and(|entry| entry.owner == *machine && entry.claim.state >= ClaimState::Running)
     }
