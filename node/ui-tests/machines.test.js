@@ -22,6 +22,10 @@ test("an administrator labels and drains a machine, and invites another", async 
 
   await page.getByRole("button", { name: "Drain" }).click();
   await dialog.getByRole("button", { name: "Drain" }).click();
+  await page.getByRole("button", { name: "Force drain" }).click();
+  const forced = page.waitForResponse((response) => /\/drain\?.*force=true/.test(response.url()));
+  await dialog.getByRole("button", { name: "Force", exact: true }).click();
+  assert.equal((await forced).status(), 200);
   await page.getByRole("button", { name: "End drain" }).click();
   await page.getByRole("button", { name: "Drain", exact: true }).waitFor();
 

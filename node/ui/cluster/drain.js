@@ -85,3 +85,17 @@ export async function drainDialog(machine) {
   });
   closed.abort();
 }
+
+/** @param {Api.MachineRow} machine */
+export function forceDrainDialog({ id, name }) {
+  return formDialog({
+    title: `Force the drain of ${name}?`,
+    body: h("p", null, "Tasks that work then stop even if their replacements fail, which can take a service down."),
+    danger: true,
+    confirm: "Force",
+    submit: async () => {
+      await api.post(path`/v1/machines/${id}/drain`, undefined, { query: { force: true } });
+      return `Forcing the drain of ${name}`;
+    },
+  });
+}

@@ -5,7 +5,7 @@ import { field, formDialog } from "../core/dialog.js";
 import { h } from "../core/dom.js";
 import { can } from "../core/session.js";
 import { action, button } from "../core/widgets.js";
-import { drainDialog } from "./drain.js";
+import { drainDialog, forceDrainDialog } from "./drain.js";
 
 /** A machine's labels as `NAME=VALUE`. @param {Api.MachineRow} machine */
 export function labelsOf(machine) {
@@ -22,6 +22,7 @@ export function machineActions(machine, options) {
   };
   return [
     button("Labels", () => editLabels(machine), options),
+    machine.state === "draining" && action("Force drain", () => forceDrainDialog(machine), options),
     machine.state === "draining"
       ? action("End drain", undrain, options)
       : action("Drain", () => drainDialog(machine), options),
