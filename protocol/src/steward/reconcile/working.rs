@@ -147,7 +147,8 @@ impl<C: ClusterState> Pass<'_, C> {
 
     /// How long a successor must have been ready before the working task of its slot stops, in ms.
     pub(super) fn handover_ms(&self) -> u64 {
-        // In a rollout, the successor gets its sidecars only after the old task has ended.
+        // In a rollout, the successor gets its sidecars only after the old task has ended. During a wait, it would get
+        // traffic without them, and a good release that needs them would fail.
         if self.readiness.has_sidecars {
             return 0;
         }
