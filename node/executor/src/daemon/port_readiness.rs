@@ -80,8 +80,7 @@ impl Ports {
             let is_in_ports =
                 plan.environment.iter().any(|(name, value)| name.starts_with("RIALTO_PORT_") && *value == text);
             let is_required = plan.container.options().required_ports.contains(&number);
-            // Only a route requires a port outside `ports`. For one inside, the cause may be a probe or a predecessor.
-            let is_routed = is_required && !is_in_ports;
+            let is_routed = plan.container.options().routed_host_ports.contains(&number);
             ClosedPort {
                 number,
                 is_required,

@@ -192,6 +192,10 @@ pub struct TaskOptions {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(skip)]
     pub required_ports: Vec<u16>,
+    /// On the host network, the ports of the task's routes. Its machine sets them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(skip)]
+    pub routed_host_ports: Vec<u16>,
     /// The service's [`Logging::bytes_max`]. An award sets it, so it is not part of a revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]

@@ -75,7 +75,7 @@ impl Agent {
             guard: award.guard,
         };
 
-        for port in route_ports {
+        for &port in &route_ports {
             if !spec.listens.contains(&port) {
                 spec.listens.push(port);
             }
@@ -91,6 +91,13 @@ impl Agent {
         if required_ports != spec.container.options().required_ports {
             let mut options = spec.container.options().clone();
             options.required_ports = required_ports;
+            spec.container.set_options(options);
+        }
+
+        // Loopback is enough for the other ports of a task on the host network, so the executor must tell them apart.
+        if address.is_none() && !route_ports.is_empty() {
+            let mut options = spec.container.options().clone();
+            options.routed_host_ports = route_ports;
             spec.container.set_options(options);
         }
 
