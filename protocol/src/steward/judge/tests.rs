@@ -191,7 +191,7 @@ fn canaries_do_not_end_the_wait_for_added_replicas() {
     scene.web().rollout.canary = 1;
     scene.set(1, 2, ClaimState::Running, None).health = Health::Healthy;
     scene.progress = Some(Progress { to: 2, phase: Phase::Canary, ..Progress::default() });
-    assert_eq!(scene.waiting(0, timers).reason, "shop.web.2 is not ready: no room");
+    assert_eq!(scene.waiting(0, timers).reason, "shop.web.2 has not started: no room");
 
     let mut old = scene.claims["1"][0].clone();
     Arc::make_mut(&mut old.claim).revision = 1;
