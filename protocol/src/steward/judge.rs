@@ -7,6 +7,7 @@
 //! # Invariants
 //!
 //! - A change succeeds only at its own revisions. Once a later change has replaced one, it can no longer succeed.
+//! - Only a scaling may succeed with tasks of other revisions. It then names the service as unproven.
 //! - An open change names what it waits for. It has a deadline, unless it waits for a user, a rollout or a running job.
 
 mod service;
@@ -236,6 +237,13 @@ fn judge_services(case: &Case<'_>, facts: &dyn Facts, timers: &mut Timers) -> Ve
     for (name, status) in statuses {
         match status {
             Status::Done | Status::Failed(_) => {}
+            Status::Unproven => {
+                success.unproven.push(name.to_string());
+                success.warnings.push(format!(
+                    "the rollout of {}.{name} has failed, so its tasks may have the previous version",
+                    case.document.app.name
+                ));
+            }
             Status::JobRuns => success.running_jobs.push(name.to_string()),
             Status::FailedEarlier(_) => success.warnings.push(format!(
                 "the job {}.{name} is unchanged, so its unsuccessful earlier run is not repeated",

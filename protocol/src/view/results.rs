@@ -306,6 +306,7 @@ impl View<'_> {
                 last_good,
                 running_jobs,
                 warnings,
+                unproven: _,
             }) => {
                 result.state = match ending {
                     Ending::Succeeded => ChangeState::Succeeded,

@@ -1,7 +1,7 @@
 //! Tests that the end of a change is recorded, and stays as it is.
 
 use rialto_protocol::api::{ChangeResult, ChangeState};
-use rialto_protocol::model::{FailureAction, Pace, ServiceSpec};
+use rialto_protocol::model::{FailureAction, Pace, Sequence, ServiceSpec};
 use rialto_sim::test_cluster::{TestCluster, service};
 
 const APP: &str = "shop";
@@ -49,4 +49,30 @@ fn results_outlast_later_changes_and_a_restart_of_all_peers() {
     (0..MACHINES).for_each(|at| cluster.world.start(at));
     cluster.run(20_000);
     assert_eq!(ids.each_ref().map(|id| end(&mut cluster, id)), before);
+}
+
+#[test]
+fn a_scaling_after_a_failed_rollout_succeeds_and_does_not_make_the_release_good() {
+    let latest = |cluster: &mut TestCluster| {
+        cluster.run(1_000);
+        let revisions = cluster.view(cluster.at).typed_history(APP, false).unwrap().revisions;
+        let id = revisions.into_iter().rfind(|revision| !revision.by_steward).unwrap().row.revision;
+        end(cluster, &id)
+    };
+    let mut cluster = TestCluster::new(1, MACHINES);
+    let good = deploy(&mut cluster, "1", "forever");
+    assert_eq!(end(&mut cluster, &good).state, ChangeState::Succeeded);
+
+    let mut web = ServiceSpec { command: vec!["false".into()], ..service(2, 10) };
+    web.rollout.update =
+        Some(Pace { failure_action: FailureAction::Pause, order: Sequence::StartFirst, ..Pace::default() });
+    cluster.deploy(APP, vec![("web", web)]);
+    assert_eq!(latest(&mut cluster).state, ChangeState::Failed);
+
+    for replicas in [3, 4] {
+        cluster.scale(APP, replicas);
+        let result = latest(&mut cluster);
+        assert_eq!((result.state, result.last_good.as_ref()), (ChangeState::Succeeded, Some(&good)), "{result:?}");
+        assert_eq!(cluster.running(APP), replicas as usize);
+    }
 }

@@ -104,6 +104,16 @@ pub struct End {
     pub running_jobs: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The services whose tasks may have another revision than the change's, although it has succeeded.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unproven: Vec<String>,
+}
+
+impl End {
+    /// Whether it shows that the revision of one of the change's services works.
+    pub fn proves(&self, service: &str) -> bool {
+        self.ending == Ending::Succeeded && !self.unproven.iter().any(|name| name == service)
+    }
 }
 
 /// The content of a change that only records results.
@@ -250,14 +260,15 @@ impl ResultLog {
         self.order.iter().filter_map(|(_, id)| Some((id.as_str(), self.request(id)?)))
     }
 
-    fn has_succeeded(&self, id: &str) -> bool {
-        self.end(id).is_some_and(|end| end.ending == Ending::Succeeded)
+    fn proves(&self, id: &str, service: &str) -> bool {
+        self.end(id).is_some_and(|end| end.proves(service))
     }
 
     /// The last change before `place` that has left the whole app in a state that succeeded.
     pub fn last_good(&self, place: u64) -> Option<&str> {
+        let is_good = |end: &End| end.ending == Ending::Succeeded && end.unproven.is_empty();
         let mut earlier = self.requests().rev().filter(|(_, request)| request.place < place);
-        earlier.find(|(id, request)| request.is_whole && self.has_succeeded(id)).map(|(id, _)| id)
+        earlier.find(|(id, request)| request.is_whole && self.end(id).is_some_and(is_good)).map(|(id, _)| id)
     }
 
     /// The services whose latest change has not succeeded at these revisions. A change to 0 replicas proves nothing.
@@ -267,7 +278,7 @@ impl ResultLog {
         for (id, request) in self.requests().rev() {
             for (name, target) in request.targets.iter().filter(|(_, target)| target.replicas > 0) {
                 let is_latest = unseen.remove(name.as_str());
-                if is_latest && target.revision == revisions.get(name).copied() && self.has_succeeded(id) {
+                if is_latest && target.revision == revisions.get(name).copied() && self.proves(id, name) {
                     unproven.remove(name.as_str());
                 }
             }
@@ -293,7 +304,7 @@ impl ResultLog {
 
     /// When a change last succeeded with tasks of a service at a revision, in ms since the Unix epoch.
     pub fn proven_at(&self, service: &str, revision: Option<u64>) -> Option<u64> {
-        let id = self.trials(service, revision).find(|id| self.has_succeeded(id))?;
+        let id = self.trials(service, revision).find(|id| self.proves(id, service))?;
         self.end(id).map(|end| end.at)
     }
 
@@ -390,6 +401,16 @@ mod tests {
         let log = log_of(good().into_iter().chain([("b", deploy(2, 8)), ("y", ended("b", 2, Ending::Failed))]));
         assert!(log.unproven(&revisions(8)).contains("web"));
         assert_eq!(log.last_good(3), Some("a"));
+    }
+
+    #[test]
+    fn a_success_with_tasks_of_another_revision_proves_nothing() {
+        let mut note = ended("a", 1, Ending::Succeeded);
+        note.results.as_mut().unwrap().ends.get_mut("a").unwrap().unproven = vec!["web".into()];
+
+        let log = log_of([("a", deploy(1, 7)), ("x", note)]);
+        assert!(log.unproven(&revisions(7)).contains("web"));
+        assert_eq!((log.last_good(2), log.proven_at("web", Some(7))), (None, None));
     }
 
     #[test]

@@ -92,7 +92,7 @@ impl Releases {
                 && let Some(end) = &change.end
                 && change.targets.iter().any(|target| target == name)
             {
-                if end.ending == Ending::Succeeded {
+                if end.proves(name) {
                     last.standing = Standing::Good;
                 } else if last.standing == Standing::Unproven && standing == Standing::Failed {
                     last.standing = Standing::Failed;

@@ -7,7 +7,7 @@ use super::{Case, Facts, Look};
 use crate::base::ids::PeerId;
 use crate::base::injected_bug::ResultBug;
 use crate::ledger::index::ClaimEntry;
-use crate::ledger::results::{End, Target};
+use crate::ledger::results::{End, Ending, Target};
 use crate::membership::State;
 use crate::model::rollout::{MONITOR_MS, Phase, Progress};
 use crate::model::{ClaimState, Health, Mode, Outcome, Restart, RolloutCommand, ServiceSpec};
@@ -26,6 +26,8 @@ const RECOVERY_MS: u64 = 30_000;
 #[derive(Debug)]
 pub(super) enum Status {
     Done,
+    /// A scaling has its tasks, but a failed rollout may have left them at another revision.
+    Unproven,
     /// The job has started, and nothing waits for its end.
     JobRuns,
     /// The job had failed before the change, which does not run it again. Nothing waits for it.
@@ -54,6 +56,8 @@ impl Status {
 /// The slots of a service, by their state.
 #[derive(Default)]
 struct Tally {
+    /// Whether the tasks of all revisions count.
+    is_any_revision: bool,
     wanted: usize,
     succeeded: usize,
     stable: usize,
@@ -83,34 +87,65 @@ impl Service<'_> {
     pub fn status(&self, look: &mut Look) -> Status {
         let Some(spec) = self.case.document.spec.services.get(self.name) else {
             let deadline_ms = crate::model::rollout::PROGRESS_MS;
-            return self.leftover(None, &[]).map_or(Status::Done, |reason| Status::Waits { reason, deadline_ms });
+            return self
+                .leftover(None, &[], false)
+                .map_or(Status::Done, |reason| Status::Waits { reason, deadline_ms });
         };
         let slots = match self.case.task {
             Some((slot, _)) => vec![slot.to_string()],
             None => self.facts.slots(self.name, spec),
         };
 
-        let mut tally = Tally { wanted: slots.len(), ..Tally::default() };
-        for slot in &slots {
-            self.count(spec, slot, look, &mut tally);
+        let rollout = self.rollout().filter(|_| !slots.is_empty());
+        let is_scaling = self.case.request.kind == "scale" && !spec.is_batch();
+        let is_halted = rollout.as_ref().is_some_and(|progress| progress.phase == Phase::Failed);
+        if is_scaling && is_halted && self.has_failed_before() {
+            return self.of_scaling(spec, &slots, look, Status::Unproven);
         }
-        look.ready += tally.succeeded + tally.stable + tally.settling;
 
         // A stopped rollout says more than the crashes that have stopped it.
-        let rollout = self.rollout().filter(|_| !slots.is_empty());
+        let mut tally = self.tally(spec, &slots, false, look);
         let stopped = rollout.as_ref().and_then(|progress| self.rollout_failure(spec, progress));
         if let Some(end) = stopped.or(tally.failure.take()) {
             return Status::Failed(end);
         }
 
         let status = if spec.is_batch() { self.of_job(spec, tally) } else { self.of_server(spec, tally, rollout) };
-        if matches!(status, Status::AwaitsPromotion) && self.case.request.kind == "scale" {
-            return self.empty_slot(&slots).map_or(status, |reason| waits(spec, reason));
+        if is_scaling && matches!(status, Status::AwaitsPromotion) {
+            return self.of_scaling(spec, &slots, look, status);
         }
         if !matches!(status, Status::Done | Status::JobRuns) {
             return status;
         }
-        self.leftover(Some(spec), &slots).map_or(status, |reason| waits(spec, reason))
+        self.leftover(Some(spec), &slots, false).map_or(status, |reason| waits(spec, reason))
+    }
+
+    /// Whether an earlier change has failed since the service got its revision. Otherwise a scaling has cut the release
+    /// short, and must report its failure.
+    fn has_failed_before(&self) -> bool {
+        let log = self.case.document.results();
+        for (id, request) in log.requests().rev().filter(|(_, request)| request.place < self.case.request.place) {
+            let Some(target) = request.targets.get(self.name) else { continue };
+            let has_failed = log.end(id).is_some_and(|end| end.ending == Ending::Failed);
+            if has_failed || target.is_revised {
+                return has_failed && target.revision == self.revision();
+            }
+        }
+        false
+    }
+
+    /// The state of a scaling while a rollout is held up, so that added slots get the previous revision. It is `reached`
+    /// once every slot has a stable task of any revision, and the surplus tasks have stopped.
+    fn of_scaling(&self, spec: &ServiceSpec, slots: &[String], look: &mut Look, reached: Status) -> Status {
+        let tally = self.tally(spec, slots, true, look);
+        if let Some(end) = tally.failure {
+            return Status::Failed(end);
+        }
+
+        match self.of_server(spec, tally, None) {
+            Status::Done => self.leftover(Some(spec), slots, true).map_or(reached, |reason| waits(spec, reason)),
+            status => status,
+        }
     }
 
     fn full_name(&self) -> String {
@@ -130,6 +165,15 @@ impl Service<'_> {
         self.case.task.is_some() || self.is_recent(&entry.owner, entry.claim.accepted_at, look)
     }
 
+    fn tally(&self, spec: &ServiceSpec, slots: &[String], is_any_revision: bool, look: &mut Look) -> Tally {
+        let mut tally = Tally { is_any_revision, wanted: slots.len(), ..Tally::default() };
+        for slot in slots {
+            self.count(spec, slot, look, &mut tally);
+        }
+        look.ready += tally.succeeded + tally.stable + tally.settling;
+        tally
+    }
+
     /// Adds one slot to the tally.
     fn count(&self, spec: &ServiceSpec, slot: &str, look: &mut Look, tally: &mut Tally) {
         // A restarted task keeps its revision while a rollout is paused.
@@ -144,12 +188,14 @@ impl Service<'_> {
         let floor = recorded.filter(|_| own_outcome.is_none()).map_or(0, |outcome| outcome.attempt);
         let entries = self.facts.claims(self.name).get(slot).into_iter().flatten();
         let entries: Vec<&ClaimEntry> = entries
-            .filter(|entry| is_meant(entry.claim.revision, entry.claim.attempt))
+            .filter(|entry| tally.is_any_revision || is_meant(entry.claim.revision, entry.claim.attempt))
             .filter(|entry| entry.claim.attempt > floor || !entry.claim.state.has_ended())
             .collect();
 
+        // The end of another revision's task does not finish the slot.
         let own_outcome = own_outcome.filter(|outcome| still_counts(self.facts, self.name, spec, outcome));
-        if let Some(outcome) = final_outcome(spec, slot, own_outcome, &entries) {
+        let outcome = final_outcome(spec, slot, own_outcome, &entries);
+        if let Some(outcome) = outcome.filter(|outcome| is_meant(outcome.revision, outcome.attempt)) {
             return self.count_finished(spec, &outcome, &entries, look, tally);
         }
 
@@ -392,16 +438,9 @@ impl Service<'_> {
         }
     }
 
-    /// Names a slot in which no task of any revision serves. The slots beyond the canaries get the old revision.
-    fn empty_slot(&self, slots: &[String]) -> Option<String> {
-        let claims = self.facts.claims(self.name);
-        let empty = slots.iter().find(|name| !claims.get(*name).into_iter().flatten().any(slot::serves))?;
-        Some(format!("{}.{empty} is not ready{}", self.full_name(), detail(self.facts.obstacle(self.name).as_deref())))
-    }
-
     /// Names a task that the change ends, and that still runs. Runs keep their revision, and no one knows about the tasks
     /// of a machine that is down.
-    fn leftover(&self, spec: Option<&ServiceSpec>, slots: &[String]) -> Option<String> {
+    fn leftover(&self, spec: Option<&ServiceSpec>, slots: &[String], is_any_revision: bool) -> Option<String> {
         if self.case.task.is_some() {
             return None;
         }
@@ -412,7 +451,8 @@ impl Service<'_> {
         let own = self.facts.claims(self.name).iter().filter(|(slot, _)| array::parts(slot).0.is_none());
         for (slot, entries) in own {
             let is_left = |entry: &ClaimEntry| {
-                let is_old = Some(entry.claim.revision) != self.revision() || !(keeps_others || wanted.contains(slot));
+                let is_outdated = !is_any_revision && Some(entry.claim.revision) != self.revision();
+                let is_old = is_outdated || !(keeps_others || wanted.contains(slot));
                 is_old && !entry.claim.state.has_ended() && self.facts.state(&entry.owner) <= State::Suspect
             };
             if entries.iter().any(is_left) {

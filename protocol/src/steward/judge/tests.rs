@@ -1,8 +1,10 @@
 use std::sync::Arc;
 
 use super::*;
+use crate::base::codec::encode;
 use crate::base::ids::AppId;
 use crate::ledger::index::ClaimEntry;
+use crate::ledger::results::{Fields, Note};
 use crate::model::health::{HealthCheck, HealthTest};
 use crate::model::rollout::Phase;
 use crate::model::{AppSpec, Claim, ClaimState, Health, PortSpec, Restart, RolloutRequest};
@@ -79,6 +81,21 @@ impl Scene {
         entries.retain(|entry| entry.claim.id != claim.id);
         entries.push(ClaimEntry { owner: PeerId([1; 32]), claim: Arc::new(claim), ended_ms: 0 });
         Arc::make_mut(&mut entries.last_mut().unwrap().claim)
+    }
+
+    /// Ends the deploy, whose rollout has failed, and goes on with a scaling to one replica.
+    fn scaled_after(ending: Ending) -> Self {
+        let mut scene = Self::new(Restart::Always);
+        let ends = BTreeMap::from([("deploy".to_string(), End { ending, ..End::default() })]);
+        let fields = Fields { request: Some(scene.request.clone()), results: Some(Note { ends, ..Note::default() }) };
+        scene.document.read_results("deploy", &[], &fields.add_to(encode(&BTreeMap::<String, u8>::new())));
+
+        let target = Target { revision: Some(2), replicas: 1, is_revised: false, is_scaled: true };
+        scene.request.targets.insert("web".into(), target);
+        scene.request.kind = "scale".into();
+        scene.request.place = 1;
+        scene.progress = Some(Progress { from: 1, to: 2, phase: Phase::Failed, total: 1, ..Progress::default() });
+        scene
     }
 
     fn look(&mut self, now_ms: u64, timers: &mut Timers) -> Verdict {
@@ -195,8 +212,45 @@ fn canaries_do_not_end_the_wait_for_added_replicas() {
 
     let mut old = scene.claims["1"][0].clone();
     Arc::make_mut(&mut old.claim).revision = 1;
+    Arc::make_mut(&mut old.claim).id = ClaimId([9; 16]);
+    Arc::make_mut(&mut old.claim).health = Claim::default().health;
     scene.claims.insert("2".into(), vec![old]);
-    assert_eq!(scene.waiting(0, timers).awaits_promotion, ["web"]);
+    assert!(scene.waiting(0, timers).awaits_promotion.is_empty());
+    assert_eq!(scene.waiting(5_000, timers).awaits_promotion, ["web"]);
+}
+
+#[test]
+fn a_scaling_after_a_failed_rollout_succeeds_with_the_previous_version_and_proves_nothing() {
+    let (mut scene, timers) = (Scene::scaled_after(Ending::Failed), &mut Timers::default());
+    assert_eq!(scene.waiting(0, timers).reason, "shop.web.1 has not started: no room");
+    scene.set(1, 1, ClaimState::Running, None);
+    scene.waiting(0, timers);
+
+    scene.claims.insert("2".into(), scene.claims["1"].clone());
+    assert_eq!(scene.waiting(5_000, timers).reason, "the old task shop.web.2 has not stopped");
+
+    scene.claims.remove("2");
+    let end = scene.end(5_000, timers);
+    assert_eq!((end.ending, end.proves("web"), end.warnings.len()), (Ending::Succeeded, false, 1));
+}
+
+#[test]
+fn a_scaling_after_a_failed_rollout_fails_with_its_tasks() {
+    for revision in [1, 2] {
+        let mut scene = Scene::scaled_after(Ending::Failed);
+        for attempt in 1..=3 {
+            scene.set(attempt, revision, ClaimState::Exited, Some(1));
+        }
+        let reason = scene.end(0, &mut Timers::default()).reason.unwrap();
+        assert!(reason.starts_with("shop.web.1 keeps crashing"), "{reason}");
+    }
+}
+
+#[test]
+fn a_scaling_reports_the_failure_of_a_release_that_it_has_cut_short() {
+    let mut scene = Scene::scaled_after(Ending::Superseded);
+    scene.set(1, 1, ClaimState::Running, None).health = Health::Healthy;
+    assert_eq!(scene.end(0, &mut Timers::default()).ending, Ending::Failed);
 }
 
 #[test]
