@@ -20,7 +20,7 @@ const CHANGES_MAX: usize = 32;
 enum Standing {
     /// A change has succeeded with it, or the cluster has recorded no result.
     Good,
-    /// Its change was cut short, or has failed in another service.
+    /// Its change was cut short, has asked for no task, or has failed in another service.
     Unproven,
     Failed,
 }
@@ -80,6 +80,10 @@ impl Releases {
                 let version = service.version();
                 let revision = service.revision();
                 let Some(last) = releases.last_mut().filter(|last| last.version == version) else {
+                    // A deploy without tasks succeeds with any version.
+                    let is_idle = service.replicas == 0 && !change.targets.iter().any(|target| target == name);
+                    let is_untried = is_idle && change.is_judged && change.kind == ChangeKind::Deploy;
+                    let standing = if is_untried { Standing::Unproven } else { standing };
                     releases.push(Release { version, revision, kind: change.kind, standing });
                     continue;
                 };
@@ -219,6 +223,23 @@ mod tests {
         let spec = AppSpec { services: [("web".to_string(), web)].into(), single_run: false };
         let end = Some(End { ending, ..End::default() });
         Change { kind, is_judged: true, end, targets: vec!["web".into()], spec: Some(spec) }
+    }
+
+    #[test]
+    fn a_version_is_good_only_once_its_own_tasks_have_succeeded() {
+        let scaling = |unproven: Vec<String>| Change {
+            end: Some(End { ending: Succeeded, unproven, ..End::default() }),
+            spec: None,
+            ..change(ChangeKind::Scale, web(2, 0), Succeeded)
+        };
+        for (later, image) in [(None, 1), (Some(scaling(vec!["web".into()])), 1), (Some(scaling(Vec::new())), 2)] {
+            let idle = change(Deploy, ServiceSpec { replicas: 0, ..web(2, 0) }, Succeeded);
+            let mut changes = vec![change(Deploy, web(1, 0), Succeeded), Change { targets: Vec::new(), ..idle }];
+            changes.extend(later);
+
+            let releases = Releases::from_changes(&changes, "web");
+            assert_eq!(releases.last_good(web(3, 0).version()), Some(web(image, 0).revision()));
+        }
     }
 
     #[test]
