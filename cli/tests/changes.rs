@@ -79,6 +79,31 @@ fn a_repeated_request_gets_the_result_of_its_first_attempt() {
 }
 
 #[test]
+fn a_request_that_changed_nothing_fails_if_a_stop_follows_it() {
+    for line in ["scale job.run=1 --wait", "start job", "rollback job.run --wait"] {
+        for (replicas_after, exit) in [(1, 0), (0, 1)] {
+            let replicas = AtomicUsize::new(1);
+            let (_dir, peer) = peer(move |request, response| {
+                if request.method == "POST" {
+                    replicas.store(replicas_after, Ordering::SeqCst);
+                    response.json(json!({ "app": "job", "generation": 1, "copies": 1, "changed": false }));
+                } else if request.path.starts_with("/v1/apps/job/result") {
+                    response.json(json!({ "kind": "deploy", "app": "job", "state": "succeeded" }));
+                } else if request.path == "/v1/apps/job" {
+                    let run =
+                        json!({ "image": "host", "replicas": replicas.load(Ordering::SeqCst), "restart": "always" });
+                    response.json(json!({ "app": "job", "generation": 1, "spec": { "services": { "run": run } } }));
+                } else {
+                    running_app(request, response);
+                }
+            });
+            let (code, _, err) = invoke(&peer, line);
+            assert_eq!((code, err.contains("was superseded")), (exit, exit == 1), "{line}: {err}");
+        }
+    }
+}
+
+#[test]
 fn a_timeout_says_what_the_change_waits_for_and_how_to_go_on() {
     let (_dir, peer) = peer_with(json!({ "state": "open", "reason": "job.run.1 is not stable yet" }));
     let (code, _, err) = invoke(&peer, "restart job --timeout 2s");

@@ -23,15 +23,14 @@ mod tree;
 
 use rialto_client::{Client, Error};
 use rialto_protocol::api::ErrorCode;
-use rialto_protocol::api::plan::{Change, ServicePlan, TaskAction, WordedPlan};
+use rialto_protocol::api::plan::WordedPlan;
 use rialto_protocol::model::AppSpec;
 
 use super::change::{Before, Submitted, unconfirmed};
 use super::deadline::Deadline;
 use super::plan;
-use super::wait::retry;
 use crate::args::Deploy;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::{Output, one_line, report};
 use crate::prompt;
 use build::Selection;
@@ -88,12 +87,12 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
         (true, 1) => report(format!("{app} accepted; stored only on this peer so far")),
         (true, copies) => report(format!("{app} accepted; stored on {copies} peers")),
     }
-    let is_repeated = !changed.changed && plan.is_empty();
     let mut submitted = Submitted::announce(changed, id);
     if !deploy.detach {
-        submitted.wait(client, &selected.names(&app), &before, deadline).await?;
-        if is_repeated {
-            require_deployed(client, &app, &spec, &selected.services).await?;
+        let names = selected.names(&app);
+        submitted.wait(client, &names, &before, deadline).await?;
+        if plan.is_empty() {
+            submitted.require_unreplaced(client, &names, &spec).await?;
         }
     }
     if let Some(reason) = unplaceable {
@@ -101,27 +100,6 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
     }
     report_urls(client, &app, &selected.part_of(&spec)).await;
     out.data(&submitted, String::new)
-}
-
-/// Fails unless the app still has the versions in `spec`. For a deploy that changed nothing, a peer judges the definition
-/// that it finds. After a slow request or a failover, that may be a later one, such as the rollback of `spec`.
-async fn require_deployed(client: &Client, app: &str, spec: &AppSpec, selected: &[String]) -> Result<(), Failure> {
-    let deployed = retry(async || client.app(app).await).await?.data.spec;
-    let is_selected = |service: &String| selected.is_empty() || selected.contains(service);
-    let Some(service) = replaced_services(app, &deployed, spec).into_iter().find(is_selected) else { return Ok(()) };
-
-    let message = format!("the deploy of {app} was superseded: a later change has replaced {app}.{service}");
-    Err(Failure::new(Exit::Failed, message).hint(format!("see `rialto history {app}`")))
-}
-
-/// The services of `spec` whose tasks have another version in `deployed`, or which are missing there.
-fn replaced_services(app: &str, deployed: &AppSpec, spec: &AppSpec) -> Vec<String> {
-    let is_replaced = |one: &ServicePlan| {
-        let restarts = one.restarts > 0 || one.each_machine == Some(TaskAction::Restarts);
-        one.change == Change::Created || (one.change == Change::Changed && restarts)
-    };
-    let services = rialto_protocol::api::plan::plan(app, Some(deployed), spec).services;
-    services.into_iter().filter(is_replaced).map(|one| one.service).collect()
 }
 
 /// Prints the URLs of the services in `spec`. The deploy has succeeded, so a failure to list them is no error.
@@ -155,26 +133,5 @@ fn show(plan: &WordedPlan, show_secrets: bool) {
         report(plan::format(plan, false, show_secrets).trim_end());
     } else {
         plan.notes.iter().for_each(|note| report(format!("note: {note}")));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn app(services: &str) -> AppSpec {
-        rialto_protocol::compose::parse(&format!("services: {{{services}}}"), "f").unwrap().spec
-    }
-
-    #[test]
-    fn only_another_version_replaces_a_deploy_that_changed_nothing() {
-        let spec = app("web: {image: 'web:2'}");
-        for (deployed, is_replaced) in [
-            ("web: {image: 'web:2', deploy: {replicas: 3}}, db: {image: db}", true),
-            ("web: {image: 'web:1'}", true),
-            ("db: {image: db}", true),
-        ] {
-            assert_eq!(replaced_services("shop", &app(deployed), &spec).len(), usize::from(is_replaced), "{deployed}");
-        }
     }
 }

@@ -29,24 +29,32 @@ pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Resul
             "name the app {app}, or undo the latest rollout of one service with `rialto rollback {whole}`"
         )));
     }
+    let revision = if name.service.is_none() { Some(choose(client, &rollback).await?) } else { None };
     let limit = rollback.waiting.limit();
     let before = if limit.is_some() { Before::read(client, name.app).await } else { Before::default() };
+
+    // A rollback that changes nothing has asked for the definition that it has found.
+    let found = if limit.is_some() { super::deploy::deployed_spec(client, name.app).await? } else { None };
     let id = new_change();
-    let mut submitted = Submitted::announce(change(client, name, &rollback, id).await?, id);
+    let changed = match &revision {
+        Some(revision) => restore(client, &rollback.app, revision, id).await?,
+        None => super::rollout::order(client, name.whole, "rollback", "rolled back", id).await?,
+    };
+
+    let mut submitted = Submitted::announce(changed, id);
     match limit {
         Some(limit) => {
             let names = [name.whole.to_string()];
             Deadline::enforce(limit, async |deadline| submitted.wait(client, &names, &before, deadline).await).await?;
+            submitted.require_unreplaced(client, &names, &found.unwrap_or_default()).await?;
         }
         None => warn_if_stuck(client, name.whole).await,
     }
     out.data(&submitted, String::new)
 }
 
-async fn change(client: &Client, name: Name<'_>, rollback: &Rollback, id: ChangeId) -> Result<Changed, Failure> {
-    if name.service.is_some() {
-        return super::rollout::order(client, name.whole, "rollback", "rolled back", id).await;
-    }
+/// Selects the revision for the rollback of a whole app, and shows its plan.
+async fn choose(client: &Client, rollback: &Rollback) -> Result<String, Failure> {
     let Rollback { app, to, .. } = rollback;
     // `--revision` may name a revision of an earlier generation.
     let history = client.typed_history(app, to.is_some()).await?.data;
@@ -55,6 +63,10 @@ async fn change(client: &Client, name: Name<'_>, rollback: &Rollback, id: Change
         None => before_the_last(&history, has_stopped_service(client, app).await?)?,
     };
     preview::confirm(client, rollback, &history, revision).await?;
+    Ok(revision.to_string())
+}
+
+async fn restore(client: &Client, app: &str, revision: &str, id: ChangeId) -> Result<Changed, Failure> {
     let changed = client.rollback(app, revision, id).await.map_err(|error| unconfirmed(error, id))?.data;
     match changed.changed {
         true => report(format!("rolled {app} back to revision {}", short(revision))),

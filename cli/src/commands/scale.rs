@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use rialto_client::{Client, Wait, new_change};
 use rialto_protocol::api::{TaskRow, has_ended};
+use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::limits::REPLICAS_MAX;
 use tokio::time::sleep;
 
 use super::change::{Before, Submitted, unconfirmed};
 use super::deadline::Deadline;
+use super::deploy::deployed_spec;
 use super::wait::{explained, long_poll, retry, warn_if_stuck};
 use crate::args::Scale;
 use crate::exit::{Exit, Failure};
@@ -40,6 +42,16 @@ pub async fn scale(client: &Client, out: Output, scale: Scale, deadline: Option<
     let mut awaited = Vec::new();
     for ScaleRequest { app, service, replicas } in requests {
         let before = if deadline.is_some() { Before::read(client, &app).await } else { Before::default() };
+        let mut wanted = if deadline.is_some() {
+            deployed_spec(client, &app).await?.unwrap_or_default()
+        } else {
+            AppSpec::default()
+        };
+        for (_, spec) in wanted.services.iter_mut().filter(|(name, _)| service.as_ref().is_none_or(|one| one == *name))
+        {
+            spec.replicas = replicas;
+        }
+
         let id = new_change();
         let answer = client.scale(&app, service.as_deref(), replicas, id).await;
         let changed = answer.map_err(|error| unconfirmed(error, id))?.data;
@@ -50,11 +62,12 @@ pub async fn scale(client: &Client, out: Output, scale: Scale, deadline: Option<
         if deadline.is_none() && (1..=CHECKED_MAX).contains(&replicas) {
             warn_if_stuck(client, &name).await;
         }
-        awaited.push((name, replicas, before));
+        awaited.push((name, replicas, before, wanted));
     }
-    for (submitted, (whole, replicas, before)) in changes.iter_mut().zip(awaited) {
+    for (submitted, (whole, replicas, before, wanted)) in changes.iter_mut().zip(awaited) {
         let Some(deadline) = deadline else { break };
         submitted.wait(client, std::slice::from_ref(&whole), &before, deadline).await?;
+        submitted.require_unreplaced(client, std::slice::from_ref(&whole), &wanted).await?;
         if replicas == 0 {
             let ended = long_poll(deadline.left(), async |at_most| client.wait(&whole, Wait::Finished, at_most).await);
             explained(client, &whole, Wait::Finished, ended).await?;

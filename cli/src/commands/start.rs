@@ -22,11 +22,16 @@ pub async fn start(client: &Client, out: Output, start: Start, deadline: &Deadli
         let app = client.app(name.app).await?.data;
         name.check(&app)?;
         let before = if start.detach { Before::default() } else { Before::read(client, name.app).await };
+
+        // A start that changes nothing asks that the running services stay so.
+        let mut running = app.spec;
+        running.services.retain(|_, service| service.replicas > 0);
+
         // `stop` accepts the name of a service's only task.
-        targets.push((name.without_slot(), before));
+        targets.push((name.without_slot(), before, running));
     }
     let mut changes = Vec::new();
-    for (name, _) in &targets {
+    for (name, ..) in &targets {
         let id = new_change();
         let changed = match client.start_app(name.app, name.service, id).await {
             // A peer of protocol 3 lacks the route.
@@ -40,14 +45,16 @@ pub async fn start(client: &Client, out: Output, start: Start, deadline: &Deadli
         report(if changed.changed { format!("starting {whole}") } else { format!("{whole} is not stopped") });
         changes.push(Submitted::announce(changed, id));
     }
-    for (submitted, (name, before)) in changes.iter_mut().zip(targets) {
+    for (submitted, (name, before, running)) in changes.iter_mut().zip(targets) {
         let spec = named(client.app(name.app).await?.data.spec, name);
         let is_left = |service: &ServiceSpec| service.replicas == 0 && !service.container.network.sidecar;
         for (service, _) in spec.services.iter().filter(|(_, service)| is_left(service)) {
             report(format!("note: {}.{service} stays at 0 replicas, because no stop put it there", name.app));
         }
         if !start.detach {
-            submitted.wait(client, &[name.whole.to_string()], &before, deadline).await?;
+            let names = [name.whole.to_string()];
+            submitted.wait(client, &names, &before, deadline).await?;
+            submitted.require_unreplaced(client, &names, &running).await?;
         }
     }
     out.data(&changes, String::new)

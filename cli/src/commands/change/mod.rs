@@ -1,12 +1,13 @@
 //! Waits for the result of a change, and exits by it. The cluster judges the change, and this module only reads.
 //!
 //! `display` shows the progress, `success` and `failure` word the end, and `older_peer` stands in for a peer that has
-//! no results.
+//! no results. `unchanged` guards the wait of a request that has changed nothing.
 
 mod display;
 mod failure;
 mod older_peer;
 mod success;
+mod unchanged;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
