@@ -13,10 +13,13 @@ class ScriptedPeer(Transport):
         super().__init__(None, None, 1)
         self.changed = changed
         self.results = list(results)
+        self.web = {"image": "web:1", "replicas": 2}
 
     def call(self, request):
         if request.method != "GET":
             return {"changed": self.changed}
+        if request.path == "/v1/apps/shop":
+            return {"spec": {"services": {"web": dict(self.web)}}}
         if not request.path.startswith("/v1/changes/") and not request.path.endswith("/result"):
             return {"tasks": []}
         if not self.results:
@@ -48,6 +51,29 @@ def test_a_repeated_request_keeps_the_change_of_its_first_attempt():
     with pytest.raises(rialto.ChangeFailed):
         app.wait()
     assert deploy(changed=False).change is None
+
+
+@pytest.mark.parametrize(
+    ("replicas", "later", "is_replaced"),
+    [
+        (2, {}, False),
+        (2, {"restarts": 1}, False),
+        (2, {"replicas": 0}, True),
+        (2, {"image": "web:2"}, True),
+        (3, {}, True),
+    ],
+)
+def test_a_call_that_changed_nothing_does_not_succeed_with_a_later_definition(replicas, later, is_replaced):
+    peer = ScriptedPeer(changed=False)
+    app = rialto.Cluster(peer).app("shop")
+    app.scale(replicas)
+    peer.web.update(later)
+    peer.results.append({"state": "succeeded"})
+    if is_replaced:
+        with pytest.raises(rialto.ChangeFailed, match="superseded"):
+            app.wait()
+    else:
+        assert app.wait() == []
 
 
 def test_a_failed_job_has_finished():

@@ -41,6 +41,14 @@ def discover(transport: Transport, name: str) -> list[Endpoint]:
     ]
 
 
+def _definition(service: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns a service without what a restart or the autoscaler changes."""
+    is_sidecar = service.get("container", {}).get("network", {}).get("sidecar")
+    follows_load = service.get("autoscale") or is_sidecar
+    replicas = service.get("replicas")
+    return {**service, "restarts": None, "replicas": bool(replicas) if follows_load else replicas}
+
+
 class App:
     """A deployed app. Its changes return once the cluster has stored them; `wait` waits for their effect.
 
@@ -53,6 +61,8 @@ class App:
         self.change: Change | None = None
         # Whether `wait` has yet to report the result of the latest call.
         self._is_unreported = False
+        # The services that the latest call has asked for, if it has changed nothing.
+        self._wanted: dict[str, dict[str, Any]] = {}
 
     def __repr__(self) -> str:
         return f"<App {self.name}>"
@@ -100,6 +110,9 @@ class App:
     def scale(self, replicas: int, service: str | None = None) -> None:
         """Sets the number of tasks of one service, or of all."""
         self._change("scale", replicas=replicas, service=service)
+        for name, wanted in self._wanted.items():
+            if service in (None, name):
+                wanted["replicas"] = replicas
 
     def restart(self, service: str | None = None) -> None:
         """Restarts the tasks of one service, or of all, as a rollout."""
@@ -156,9 +169,18 @@ class App:
                 return None
             raise
 
-        # The present definition may no longer be that of the change.
+        # The present definition may no longer be that of the call.
+        if replaced := self._replaced_service(service):
+            reason = f"a later change has replaced or scaled {self.name}.{replaced}"
+            return ChangeResult(state="superseded", app=self.name, service=replaced, reason=reason)
         is_replaced = own.state in ("rolled_back", "superseded", "cancelled") and own.service in (None, service)
         return own if is_replaced else present
+
+    def _replaced_service(self, service: str | None) -> str | None:
+        """Names a service that is no longer as a call that changed nothing has found it."""
+        wanted = {name: _definition(one) for name, one in self._wanted.items() if service in (None, name)}
+        present = self.services() if wanted else {}
+        return next((name for name, one in wanted.items() if one != _definition(present.get(name, {}))), None)
 
     def _require_placeable(self, service: str | None) -> None:
         """Raises the peer's error if no known machine could ever run the tasks. Such a change stays open."""
@@ -171,15 +193,18 @@ class App:
     def _accept(self, change: str, response: Mapping[str, Any]) -> None:
         self.change = Change(self._transport, change)
         self._is_unreported = True
+        self._wanted = {}
         if response["changed"]:
             return
+        found = self.services()
 
         # A request that was repeated after a failover changes nothing, although its first attempt has. The present
         # definition may already be the rollback of that change.
         try:
             self.change.result()
-        except errors.ApiError:
+        except errors.NotFound:
             self.change = None
+            self._wanted = found
 
     def _command(self, action: str, service: str | None) -> None:
         change = new_change()
