@@ -148,6 +148,13 @@ fn a_limit_that_pauses_keeps_the_old_task_of_a_handover() {
     respond(&mut cluster, (new, 100, 100), 40_000);
     assert_eq!((phase(&cluster).as_str(), cluster.running(APP)), ("failed", 4));
 
+    // Only the steward's memory holds the errors.
+    let steward = cluster.steward(APP);
+    cluster.world.crash(steward, false);
+    cluster.world.start(steward);
+    cluster.run(60_000);
+    assert_eq!((phase(&cluster).as_str(), cluster.running(APP)), ("failed", 4));
+
     let (change, author) = (ChangeId([200; 16]), "test".to_string());
     cluster.ask(Request::Rollout { change, author, app: APP.into(), service: None, word: RolloutCommand::Resume });
     cluster.wait("the end", 120_000, |cluster| phase(cluster) == "done" && cluster.running(APP) == 3);

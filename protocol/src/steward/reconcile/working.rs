@@ -157,12 +157,15 @@ impl<C: ClusterState> Pass<'_, C> {
         if self.is_rollback() { self.monitor_ms().min(MONITOR_MS) } else { self.monitor_ms() }
     }
 
-    /// Whether the rollout has stopped, and its revision has exceeded the limit on 5xx responses.
+    /// Whether the rollout has stopped, and its revision may have exceeded the limit on 5xx responses.
     pub(super) fn is_erring(&self) -> bool {
-        let Work { revision, progress, .. } = *self.work;
-        let is_halted =
-            progress.is_some_and(|held| held.to == revision && matches!(held.phase, Phase::Failed | Phase::Paused));
-        is_halted && self.readiness.errors.is_some()
+        let Work { spec, revision, progress, .. } = *self.work;
+        let halted = progress.filter(|held| held.to == revision && matches!(held.phase, Phase::Failed | Phase::Paused));
+        let Some(halted) = halted else { return false };
+
+        // A new steward has not seen the errors, so it takes any failure of such a rollout for them.
+        let pauses_on_errors = spec.options().error_limit.is_some_and(|limit| limit.pause);
+        self.readiness.errors.is_some() || (pauses_on_errors && halted.reason.is_some() && !halted.back)
     }
 
     fn is_rollback(&self) -> bool {
