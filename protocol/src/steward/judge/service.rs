@@ -134,8 +134,8 @@ impl Service<'_> {
         false
     }
 
-    /// The state of a scaling while a rollout is held up, so that added slots get the previous revision. It is `reached`
-    /// once every slot has a stable task of any revision, and the surplus tasks have stopped.
+    /// The state of a scaling while a rollout is held up, so that added slots get the previous revision. It is
+    /// `reached` once every slot has a stable task of any revision, and the surplus tasks have stopped.
     fn of_scaling(&self, spec: &ServiceSpec, slots: &[String], look: &mut Look, reached: Status) -> Status {
         let tally = self.tally(spec, slots, true, look);
         if let Some(end) = tally.failure {
