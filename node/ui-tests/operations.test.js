@@ -206,6 +206,23 @@ test("a deployer stops and starts a service and the app", async (t) => {
   await page.getByText("4 of 4 tasks ready").waitFor();
 });
 
+test("a server with restart: on-failure offers Restart, and a job Run now", async (t) => {
+  const kinds = `name: kinds
+services:
+  server: {image: host, command: [sleep, "600"], restart: on-failure, healthcheck: {test: [CMD, "true"], interval: 1s}, stop_grace_period: 0s}
+  batch: {image: host, command: ["true"], restart: on-failure}`;
+  await deploy(kinds, ["--namespace", NAMESPACE]);
+  t.after(() => cli("rm", "--yes", "kinds"));
+
+  const { page } = await open(t, { role: "deployer", namespace: NAMESPACE, path: "/apps/kinds" });
+  /** @type {(service: RegExp, name: string) => import("playwright-core").Locator} */
+  const offer = (service, name) => page.getByRole("row", { name: service }).getByRole("button", { name, exact: true });
+  await offer(/^server/, "Restart").waitFor();
+  await offer(/^batch/, "Run now").waitFor();
+  assert.equal(await offer(/^server/, "Run now").count(), 0);
+  assert.equal(await offer(/^batch/, "Restart").count(), 0);
+});
+
 test("a deployer takes a snapshot, restores it into a new volume and deletes it", async (t) => {
   t.after(() => cli("volume", "rm", "--yes", "copy"));
   await until(() => inTask("true").then(() => true));

@@ -1,6 +1,6 @@
 //! Tests that the restart policy decides only what happens after an exit.
 
-use rialto_protocol::model::{FailureAction, Pace, PortSpec, Restart, Sequence, ServiceSpec};
+use rialto_protocol::model::{FailureAction, Mode, Pace, PortSpec, Restart, Sequence, ServiceSpec};
 use rialto_sim::test_cluster::{TestCluster, service};
 
 const APP: &str = "shop";
@@ -42,4 +42,25 @@ fn a_finished_task_starts_again_under_restart_always() {
 
     cluster.deploy(APP, vec![("worker", ServiceSpec { restart: Restart::Always, ..worker })]);
     cluster.wait("another attempt", 30_000, |cluster| cluster.running(APP) == 1);
+}
+
+#[test]
+fn a_global_server_is_down_without_a_machine_but_not_once_its_tasks_have_ended() {
+    let lacks_machine = |cluster: &TestCluster| {
+        let findings = cluster.view(cluster.at).findings();
+        findings.iter().any(|finding| finding.text.contains("has no machine to run on"))
+    };
+    let ports = vec![PortSpec { container: 80, protocol: "tcp".into(), ..PortSpec::default() }];
+    let command = vec!["sleep".to_string(), "5000".to_string()];
+    let mut web = ServiceSpec { mode: Mode::Global, restart: Restart::OnFailure, ports, command, ..service(1, 100) };
+
+    let mut cluster = TestCluster::new(73, 3);
+    cluster.deploy(APP, vec![("web", web.clone())]);
+    cluster.wait("a task on each machine", 30_000, |cluster| cluster.running(APP) == 3);
+    cluster.run(30_000);
+    assert_eq!((cluster.running(APP), lacks_machine(&cluster)), (0, false));
+
+    web.constraints.push("node.hostname == absent".parse().unwrap());
+    cluster.deploy(APP, vec![("web", web)]);
+    cluster.wait("the finding", 30_000, lacks_machine);
 }

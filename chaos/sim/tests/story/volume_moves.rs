@@ -5,7 +5,7 @@ use rialto_protocol::base::ids::MoveId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::resources::DISK_BYTES;
 use rialto_protocol::model::volume::{Named, VolumeMount};
-use rialto_protocol::model::{Mode, Resources, Restart, ServiceSpec};
+use rialto_protocol::model::{Mode, PortSpec, Resources, Restart, ServiceSpec};
 use rialto_sim::InjectedBug;
 use rialto_sim::invariants::MOVED_DATA;
 use rialto_sim::preparation::SLOW_IMAGE;
@@ -126,6 +126,35 @@ fn a_move_waits_for_a_batch_task_and_can_be_cancelled() {
     cluster.world.call(source, Request::CancelMove(id)).unwrap().unwrap();
     reach(&mut cluster, id, MoveState::Failed);
     assert_eq!((cluster.containers(source, "shop").len(), cluster.world.counts.containers), (1, 1));
+}
+
+#[test]
+fn a_move_waits_for_a_server_that_may_end_unless_it_has_ended() {
+    for has_ended in [false, true] {
+        let ports = vec![PortSpec { container: 80, protocol: "tcp".into(), ..PortSpec::default() }];
+        let mut db = ServiceSpec { restart: Restart::OnFailure, ports, ..with_volumes(1, &["data"]) };
+        if has_ended {
+            db.command = vec!["sleep".into(), "10000".into()];
+        }
+        let mut cluster = deployed(5, vec![("db", db)]);
+        cluster.run(20_000);
+        assert_eq!(cluster.running("shop"), usize::from(!has_ended));
+
+        // A start takes only milliseconds.
+        let id = start(&mut cluster, "shop/data", None).unwrap();
+        let mut has_waited = false;
+        for _ in 0..30_000 {
+            cluster.run(1);
+            match cluster.view(cluster.at).volume_move(&id).map(|(row, _)| row.state) {
+                Some(MoveState::Starting) => has_waited = true,
+                Some(MoveState::Done) => break,
+                _ => {}
+            }
+        }
+
+        assert_eq!(reach(&mut cluster, id, MoveState::Done).reason, None);
+        assert_eq!((has_waited, cluster.running("shop")), (!has_ended, usize::from(!has_ended)));
+    }
 }
 
 #[test]
