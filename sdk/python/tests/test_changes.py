@@ -76,6 +76,21 @@ def test_a_call_that_changed_nothing_does_not_succeed_with_a_later_definition(re
         assert app.wait() == []
 
 
+@pytest.mark.parametrize(("later", "is_replaced"), [({"applied": {"changed_at": 1}}, False), ({"max": {}}, True)])
+def test_a_measured_size_does_not_replace_a_call_that_changed_nothing(later, is_replaced):
+    peer = ScriptedPeer(changed=False)
+    peer.web["metadata"] = {"options": {"resources": {"mode": "auto"}}}
+    app = rialto.Cluster(peer).app("shop")
+    app.scale(2)
+    peer.web["metadata"] = {"options": {"resources": {"mode": "auto", **later}}}
+    peer.results.append({"state": "succeeded"})
+    if is_replaced:
+        with pytest.raises(rialto.ChangeFailed, match="superseded"):
+            app.wait()
+    else:
+        assert app.wait() == []
+
+
 def test_a_failed_job_has_finished():
     assert deploy({"state": "failed"}).wait("finished") == []
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
@@ -42,7 +43,10 @@ def discover(transport: Transport, name: str) -> list[Endpoint]:
 
 
 def _definition(service: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a service without what a restart or the autoscaler changes."""
+    """Returns a service without what a restart, the autoscaler or `resources: auto` changes."""
+    service = copy.deepcopy(service)
+    service.get("metadata", {}).get("options", {}).get("resources", {}).pop("applied", None)
+
     is_sidecar = service.get("container", {}).get("network", {}).get("sidecar")
     follows_load = service.get("autoscale") or is_sidecar
     replicas = service.get("replicas")
