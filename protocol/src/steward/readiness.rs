@@ -3,7 +3,7 @@
 //! A rollout stops a task only when some machine has prepared its replacement. The steward keeps the preparations in
 //! memory and passes this summary to each plan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::slot::Outdated;
 use crate::base::ids::ClaimId;
@@ -41,6 +41,8 @@ pub(crate) struct Readiness {
     pub ready_since: BTreeMap<ClaimId, u64>,
     /// Whether the service owns sidecars. It is set only while some task is monitored.
     pub has_sidecars: bool,
+    /// For a sidecar, the slots whose owner has ended for good. They need no task.
+    pub ownerless: BTreeSet<String>,
     /// An injected bug: scaling down ignores which tasks work.
     pub scales_down_by_slot: bool,
 }

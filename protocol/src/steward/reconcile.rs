@@ -172,7 +172,8 @@ pub(crate) fn reconcile_with(
     let spec = work.spec;
     let pass = Pass { now, work: &work, claims, cluster, readiness };
 
-    let own = own_slots(&work);
+    let mut own = own_slots(&work);
+    own.retain(|slot| !readiness.ownerless.contains(slot));
     let last_round = rounds::last_attempt(&work, claims);
     let mut count = Count::default();
     let mut outdated = Vec::new();

@@ -116,8 +116,10 @@ impl View<'_> {
         let slots = self.due_slots(document, name);
         let short: Vec<_> = slots.iter().filter(|entries| !entries.iter().any(|entry| self.is_ready(entry))).collect();
         let ready = slots.len() - short.len();
-        // No slot is due either when all tasks of a server have ended for good.
-        let has_no_slot = || steward::shown_slots(&self.brain.env, app, document, name, spec).is_empty();
+        // No slot is due either when all tasks of a server have ended for good. Its sidecars then have no slots.
+        let owner = spec.sidecar_of().and_then(|owner| document.spec.services.get_key_value(owner));
+        let (leader, leader_spec) = owner.map_or((name, spec), |(owner, service)| (owner.as_str(), service));
+        let has_no_slot = || steward::shown_slots(&self.brain.env, app, document, leader, leader_spec).is_empty();
         let state = match () {
             // The tasks of one run may take turns.
             () if spec.schedule.is_some() => {

@@ -1,5 +1,6 @@
 //! Tests that each task of a sidecar runs next to the same slot of its owner, whatever happens to the owner.
 
+use rialto_protocol::api::ChangeState;
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::compose;
 use rialto_protocol::event::Request;
@@ -120,4 +121,42 @@ fn sidecars_and_owners_pair_up_again_after_random_faults() {
         }
         cluster.wait("three pairs", 180_000, |cluster| has_pairs(cluster, 3, ""));
     }
+}
+
+#[test]
+fn an_owner_that_has_ended_for_good_needs_no_sidecar() {
+    let wait_for_success = |cluster: &mut TestCluster| {
+        cluster.run(1_000);
+        let revisions = cluster.view(cluster.at).typed_history("shop", false).unwrap().revisions;
+        let id = revisions.into_iter().rfind(|revision| !revision.by_steward).unwrap().row.revision;
+        let state = |cluster: &TestCluster| cluster.view(cluster.at).change_result(&id).map(|result| result.state);
+        cluster.wait("the success", 60_000, |cluster| state(cluster) == Some(ChangeState::Succeeded));
+    };
+    let app = APP.replace("OWNER]", "OWNER]\n    restart: on-failure\n    expose: ['80']");
+    let mut cluster = TestCluster::new(1, 3);
+    deploy(&mut cluster, &app);
+    wait_for_success(&mut cluster);
+
+    let first_owner = |at: usize| {
+        let mut live = cluster.world.machines[at].executor.live.iter();
+        let (claim, _) = live.find(|(_, one)| one.spec.task.service == "db" && one.spec.task.slot == "1")?;
+        Some((at, *claim))
+    };
+    let (machine, claim) = (0..3).find_map(first_owner).unwrap();
+    cluster.world.exit_task(machine, claim, 0);
+    cluster.run(10_000);
+    assert!(has_pairs(&cluster, 2, ""));
+
+    scale(&mut cluster, "db", 4).unwrap();
+    wait_for_success(&mut cluster);
+    assert!(has_pairs(&cluster, 3, ""));
+
+    let app = app.replace("SIDECAR", "2");
+    deploy(&mut cluster, &app);
+    wait_for_success(&mut cluster);
+    assert!(has_pairs(&cluster, 2, "SIDECAR"));
+
+    // A new version of the owner runs in every slot again.
+    deploy(&mut cluster, &app.replace("OWNER", "2"));
+    cluster.wait("new owners", 60_000, |cluster| has_pairs(cluster, 3, "OWNER"));
 }

@@ -45,7 +45,9 @@ pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable
 pub(super) use policy::{limits_of, unfit_for_namespace};
 pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption};
 pub(crate) use restarts::{encode_claim, restarts};
-pub(super) use slots::{NO_SLOTS, machine_slots, may_host_replica, replica_home, task_of, volumes_of, wanted_slots};
+pub(super) use slots::{
+    NO_SLOTS, machine_slots, may_host_replica, ownerless_slots, replica_home, task_of, volumes_of, wanted_slots,
+};
 pub(super) use spare::spare_limit;
 pub(crate) use switches::SwitchDelay;
 pub(super) use terms::{HOST_IMAGE, award, digest_to_run, held_digest, revision_of_any, solicit_for};

@@ -1,8 +1,9 @@
 //! The slots that a service needs, and the machines that global services and volumes tie them to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::filter::passed_over;
+use super::terms::revision_of;
 use crate::base::ids::{AppId, PeerId, TaskId};
 use crate::brain::env::Env;
 use crate::brain::volumes;
@@ -16,11 +17,33 @@ pub(in crate::brain) static NO_SLOTS: Slots = Slots::new();
 
 /// A service's regular slots, without those of scheduled or on-demand runs. It has none while it sleeps.
 pub(in crate::brain) fn wanted_slots(env: &Env, app: &AppId, name: &str, service: &ServiceSpec) -> Vec<String> {
-    match service.mode {
+    let mut slots = match service.mode {
         Mode::Global => machine_slots(env, app, name, service).into_keys().collect(),
         Mode::Replicated if service.schedule.is_some() || env.state.sleeps(app, name) => Vec::new(),
         Mode::Replicated => graph::own_slots(service),
+    };
+
+    let ownerless = ownerless_slots(env, app, service);
+    if !ownerless.is_empty() {
+        slots.retain(|slot| !ownerless.contains(slot));
     }
+    slots
+}
+
+/// The slots in which a sidecar needs no task, because its owner's task has ended and is not restarted.
+pub(in crate::brain) fn ownerless_slots(env: &Env, app: &AppId, service: &ServiceSpec) -> BTreeSet<String> {
+    let Some(name) = service.sidecar_of() else { return BTreeSet::new() };
+    let Some(document) = env.state.documents().get(app) else { return BTreeSet::new() };
+    let Some(owner) = document.spec.services.get(name).filter(|owner| owner.may_end()) else { return BTreeSet::new() };
+
+    // A global service runs again in spite of an outcome if another machine has taken the slot's name.
+    let claims = env.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
+    let has_task = |slot: &str| claims.get(slot).into_iter().flatten().any(|entry| !entry.claim.state.has_ended());
+
+    let revision = revision_of(document, name, owner);
+    let finished =
+        document.outcomes_of(name).filter(|outcome| outcome.revision == revision && !has_task(&outcome.slot));
+    finished.map(|outcome| outcome.slot.clone()).collect()
 }
 
 /// The slots of a global service, one for each eligible machine.

@@ -110,8 +110,9 @@ impl Steward {
         let scales_down_by_slot = env.cx.outage_bug == Some(OutageBug::ScaleDownBySlot);
         let is_sidecar = |other: &ServiceSpec| other.sidecar_of().is_some_and(|owner| owner == name);
         let has_sidecars = !ready_since.is_empty() && spec.services.values().any(is_sidecar);
+        let ownerless = rules::ownerless_slots(env, app, service);
         let prepared = self.readiness(env, app, name, revision);
-        let readiness = Readiness { errors, ready_since, has_sidecars, scales_down_by_slot, ..prepared };
+        let readiness = Readiness { errors, ready_since, has_sidecars, ownerless, scales_down_by_slot, ..prepared };
         let mut plan = reconcile_with(now, Some(work), claims, &self.surroundings(env), &readiness);
 
         // The planner sees only this service. These steps account for other services, volumes and disk quotas.
