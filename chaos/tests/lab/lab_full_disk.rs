@@ -35,8 +35,11 @@ fn a_full_disk_is_reported_and_timeouts_hold() {
     // The change must not compress, so that it does not fit into the ledger's free pages.
     let noise: String = (0..6_000_u64).map(|n| format!("{:x}", (n * n).wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
     let variables: Vec<String> = (0..5).map(|n| format!("V{n}: x{}", &noise[n * 16_000..][..16_000])).collect();
+    // Every app must fit, however many it takes to fill the log.
+    let small = "deploy: {resources: {reservations: {cpus: '0.005', memory: 4m}}}";
+    let environment = variables.join(", ");
     let text =
-        format!("services:\n  web: {{image: host, command: forever, environment: {{{}}}}}\n", variables.join(", "));
+        format!("services:\n  web: {{image: host, command: forever, {small}, environment: {{{environment}}}}}\n");
     let file = app_file(&lab, "shop", &text);
     let deploy = |app: &str| {
         machine.cli(&["deploy", "--detach", "--app", app, "-f", &file.to_string_lossy(), "--timeout", "2s"]).unwrap()
