@@ -106,7 +106,8 @@ mod tests {
     fn the_stored_form_is_pinned() {
         let text = include_str!("../../../compat/formats/drains-6.json");
         let stored: serde_json::Value = serde_json::from_str(text).unwrap();
-        let drains: Drains = decode(&encode(&stored)).unwrap();
+        let drains: Drains = serde_json::from_str(text).unwrap();
+        assert_eq!(decode::<Drains>(&encode(&drains)).unwrap(), drains);
         assert_eq!(decode::<serde_json::Value>(&encode(&drains)).unwrap(), stored);
     }
 }

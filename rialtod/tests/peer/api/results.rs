@@ -52,7 +52,7 @@ async fn a_change_is_found_only_in_its_namespace() {
 
 #[tokio::test]
 async fn only_a_cluster_administrator_finds_a_drain() {
-    let issuer = Issuer::found(&TestMesh::default(), 1, 4, &[]).await;
+    let issuer = Issuer::found(&TestMesh::current(), 1, 4, &[]).await;
     let of_namespace = issuer.token(json!({ "user": "ada", "role": "admin", "namespaces": ["default"] })).await;
 
     let (_, listed) = get(&issuer, TOKEN, "/v1/machines").await;
