@@ -280,7 +280,7 @@ mod tests {
         let mut client = UnixStream::connect(&path).unwrap();
         let mut control = ControlServer::new(listener);
 
-        let exit = Exit::failed("it ended".into());
+        let exit = Exit::failed("it ended");
         let states = [State::Running { started_at: 1, digest: None }, State::Ended { exit }];
         states.iter().for_each(|state| control.set(state.clone()));
         client.write_all(&line(&Request::Watch)).unwrap();
