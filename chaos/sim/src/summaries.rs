@@ -19,8 +19,9 @@ use crate::world::World;
 
 const APP: &str = "gauged";
 const MIB: u64 = 1 << 20;
-/// The time within which every peer must know a peak without faults, in ms. It covers a change of the steward.
-const WITHIN_MS: u64 = 150_000;
+/// The time within which every peer must know a peak without faults, in ms. It covers the five minutes over which CPU
+/// use is averaged, and a change of the steward.
+const WITHIN_MS: u64 = 300_000 + 150_000;
 
 /// Runs the phase on a new cluster of 3 to 5 machines. Returns the violations.
 pub fn run(seed: u64, plant: Option<InjectedBug>, trace: bool) -> Vec<Violation> {

@@ -48,5 +48,9 @@ fn advice_follows_real_use_survives_a_restart_and_applies_as_a_patch() {
     let patch = Path::new(&file).with_file_name("sizes.yaml").to_string_lossy().into_owned();
     std::fs::write(&patch, lab.machine(0).done(&["advise", "--patch"]).unwrap().stdout).unwrap();
     lab.machine(0).done(&["deploy", "--detach", "--app", "shop", "-f", &file, "-f", &patch]).unwrap();
-    assert_eq!(advised(&lab, 0).unwrap().reserved, kept.recommended);
+
+    // The task has not run long enough for a recommendation of CPU, so that reservation stays.
+    let mut expected = kept.reserved;
+    expected.0.extend(kept.recommended.0);
+    assert_eq!(advised(&lab, 0).unwrap().reserved, expected);
 }
