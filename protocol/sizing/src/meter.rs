@@ -4,8 +4,8 @@ use crate::{HOUR_MS, MINUTE_MS, Summary};
 
 /// CPU use is averaged over this time, in ms.
 const WINDOW_MS: u64 = 5 * MINUTE_MS;
-/// A task's first window is shorter, so that a new service soon has a recommendation.
-const FIRST_WINDOW_MS: u64 = 20_000;
+/// The memory of a new service is first reported after this time, in ms. A program has loaded little before that.
+const LOADING_MS: u64 = 20_000;
 /// The shortest interval between a machine's reports of a peak that raises the recommendation, in ms.
 const URGENT_MS: u64 = 30_000;
 /// The interval at which it reports the other peaks of periods that are over, in ms.
@@ -18,13 +18,14 @@ pub struct Meter {
     sampled_ms: u64,
     /// The sum of millicores times ms in the current window.
     work: u64,
-    is_first: bool,
+    /// The mean of the previous window, if there was one.
+    previous: Option<u64>,
 }
 
 impl Meter {
     /// Starts at a task's first sample, whose CPU use covers an unknown time.
     pub fn new(now_ms: u64) -> Self {
-        Self { begun_ms: now_ms, sampled_ms: now_ms, work: 0, is_first: true }
+        Self { begun_ms: now_ms, sampled_ms: now_ms, work: 0, previous: None }
     }
 
     /// Adds the mean use since the previous sample. Returns the mean of the window if this sample completes it.
@@ -32,18 +33,33 @@ impl Meter {
         self.work = self.work.saturating_add(cpu_millis.saturating_mul(now_ms.saturating_sub(self.sampled_ms)));
         self.sampled_ms = self.sampled_ms.max(now_ms);
         let length_ms = self.sampled_ms - self.begun_ms;
-        if length_ms < if self.is_first { FIRST_WINDOW_MS } else { WINDOW_MS } {
+        if length_ms < WINDOW_MS {
             return None;
         }
         let mean = self.work / length_ms;
-        *self = Self { is_first: false, ..Self::new(self.sampled_ms) };
+        *self = Self { previous: Some(mean), ..Self::new(self.sampled_ms) };
         Some(mean)
     }
 
-    /// The mean of an ended task's last window, unless that window is too short to represent the task.
+    /// Whether a window has been completed.
+    pub fn has_full_window(&self) -> bool {
+        self.previous.is_some()
+    }
+
+    /// Continues an ended task's window at the first sample of another task. The time between them does not count.
+    pub fn resume(self, now_ms: u64) -> Self {
+        let length_ms = self.sampled_ms - self.begun_ms;
+        Self { begun_ms: now_ms.saturating_sub(length_ms), sampled_ms: now_ms, ..self }
+    }
+
+    /// The mean of an ended task's last five minutes, or of its whole life if that was shorter.
     pub fn finish(self) -> Option<u64> {
         let length_ms = self.sampled_ms - self.begun_ms;
-        self.work.checked_div(length_ms).filter(|_| self.is_first || length_ms >= FIRST_WINDOW_MS)
+        let Some(previous) = self.previous else { return self.work.checked_div(length_ms) };
+
+        // The previous window fills the rest, so that a short burst at the end does not stand for five minutes.
+        let earlier_work = previous.saturating_mul(WINDOW_MS - length_ms);
+        Some(self.work.saturating_add(earlier_work) / WINDOW_MS)
     }
 }
 
@@ -61,11 +77,20 @@ pub struct Reporter {
     /// The monotonic times from which the next urgent and routine reports may be sent, in ms.
     urgent_ms: u64,
     routine_ms: u64,
+    /// The monotonic time from which memory is reported without any CPU use, in ms.
+    loaded_ms: u64,
 }
 
 impl Reporter {
     pub fn new(now_ms: u64) -> Self {
-        Self { own: Summary::default(), has_news: false, is_urgent: false, urgent_ms: now_ms, routine_ms: now_ms }
+        Self {
+            own: Summary::default(),
+            has_news: false,
+            is_urgent: false,
+            urgent_ms: now_ms,
+            routine_ms: now_ms,
+            loaded_ms: now_ms + LOADING_MS,
+        }
     }
 
     /// Adds a measurement of one task, as [`Summary::observe`] does.
@@ -96,8 +121,7 @@ impl Reporter {
             self.has_news = false;
             return None;
         }
-        if self.own.peak().cpu_millis == 0 && recorded.peak().cpu_millis == 0 {
-            // Memory alone gives no recommendation.
+        if now_ms < self.loaded_ms && self.own.peak().cpu_millis == 0 && recorded.peak().cpu_millis == 0 {
             return None;
         }
         let news = self.own.beyond(&recorded);
@@ -134,21 +158,42 @@ mod tests {
 
     #[test]
     fn steady_use_is_reported_once_for_each_period() {
-        assert_eq!(reports(|second| 100 - second % 7, |_| false), [20, 43_200, 64_800]);
+        assert_eq!(reports(|second| 100 - second % 7, |_| false), [20, 300, 43_200, 64_800]);
     }
 
     #[test]
     fn a_new_peak_is_repeated_until_the_summary_has_it() {
         let times =
             reports(|second| if second == 1_000 { 200 } else { 100 }, |second| (1_000..1_050).contains(&second));
-        assert_eq!(times[..5], [20, 1_000, 1_030, 1_060, 43_200]);
+        assert_eq!(times[..6], [20, 300, 1_000, 1_030, 1_060, 43_200]);
     }
 
     #[test]
     fn cpu_is_weighted_by_time_and_a_short_task_counts() {
         let mut meter = Meter::new(0);
         assert_eq!((meter.finish(), meter.sample(2_000, 1_000), meter.finish()), (None, None, Some(1_000)));
-        assert_eq!(meter.sample(20_000, 0), Some(100));
-        assert_eq!((meter.sample(22_000, 4_000), meter.finish()), (None, None));
+        assert_eq!((meter.sample(20_000, 0), meter.finish()), (None, Some(100)));
+    }
+
+    #[test]
+    fn a_burst_at_either_end_of_a_task_is_averaged_over_five_minutes() {
+        let mut meter = Meter::new(0);
+        assert_eq!(meter.sample(30_000, 1_000), None);
+        assert_eq!(meter.sample(300_000, 0), Some(100));
+
+        assert_eq!(meter.sample(330_000, 1_000), None);
+        assert_eq!(meter.finish(), Some(190));
+    }
+
+    #[test]
+    fn short_tasks_fill_a_window_together() {
+        let mut first = Meter::new(0);
+        assert_eq!(first.sample(100_000, 900), None);
+        assert!(!first.has_full_window());
+
+        let mut second = first.resume(HOUR_MS);
+        assert_eq!(second.sample(HOUR_MS + 190_000, 300), None);
+        assert_eq!(second.sample(HOUR_MS + 200_000, 300), Some(500));
+        assert!(second.has_full_window());
     }
 }

@@ -12,7 +12,7 @@ const MEMORY_BYTES_MIN: u64 = 16 * MIB;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Recommendation {
-    /// Thousandths of a core.
+    /// Thousandths of a core, or 0 if the CPU use has not been measured.
     pub cpu_millis: u64,
     /// A whole number of MiB.
     pub memory_bytes: u64,
@@ -23,6 +23,11 @@ pub struct Recommendation {
 }
 
 impl Recommendation {
+    /// Whether the CPU use has been measured.
+    pub fn has_cpu(&self) -> bool {
+        self.cpu_millis > 0
+    }
+
     /// Whether the service has not yet been measured through a daily cycle. The margins are then wider.
     pub fn is_provisional(&self) -> bool {
         self.observed_ms < DAY_MS
@@ -32,6 +37,11 @@ impl Recommendation {
 impl Summary {
     /// The recommendation at `wall_ms`, in ms since the Unix epoch. `None` until both resources have been measured.
     pub fn recommend(&self, wall_ms: u64) -> Option<Recommendation> {
+        self.recommend_so_far(wall_ms).filter(Recommendation::has_cpu)
+    }
+
+    /// Like [`Self::recommend`], but memory is enough, which is known minutes before the CPU use.
+    pub fn recommend_so_far(&self, wall_ms: u64) -> Option<Recommendation> {
         let used = self.used()?;
         let observed_ms = wall_ms.saturating_sub(self.since?).min(self.peaks().len() as u64 * PERIOD_MS);
         let least_margin = match observed_ms {
@@ -43,22 +53,26 @@ impl Summary {
         // The more the peaks vary, the likelier a higher one is.
         let median = percentile(self.measured(|peak| peak.memory_bytes), 50)?;
         let margin = ((used.memory_bytes - median) * 1_000 / median / 2).clamp(MARGIN.0, MARGIN.1);
+        // An idle service is measured at the minimum, and needs no margin.
         let is_idle = used.cpu_millis <= CPU_MILLIS_MIN;
         Some(Recommendation {
-            cpu_millis: if is_idle { CPU_MILLIS_MIN } else { with_margin(used.cpu_millis, MARGIN.1) },
+            cpu_millis: if is_idle { used.cpu_millis } else { with_margin(used.cpu_millis, MARGIN.1) },
             memory_bytes: with_margin(used.memory_bytes, margin).next_multiple_of(MIB).max(MEMORY_BYTES_MIN),
             used,
             observed_ms,
         })
     }
 
-    /// The use that a reservation must cover.
+    /// The use that a reservation must cover. An amount that has not been measured is 0.
     pub(crate) fn used(&self) -> Option<Size> {
         // A task that lacks CPU only runs slower, so rare bursts are left out. The latest period follows growth.
         let cpu = self.measured(|peak| peak.cpu_millis);
-        let busy = (*cpu.last()?).max(percentile(cpu, 90)?);
+        let latest = cpu.last().copied();
+        let busy = latest.max(percentile(cpu, 90)).unwrap_or(0);
+
         // A task that lacks memory is killed, so every peak counts.
-        Some(Size::new(busy, self.peak().memory_bytes))
+        let used = Size::new(busy, self.peak().memory_bytes);
+        (used != Size::default()).then_some(used)
     }
 
     /// The peaks of one resource, oldest first.
@@ -111,6 +125,9 @@ mod tests {
         assert_eq!(summary.recommend(0), None);
         summary.observe(0, None, Some(100 * MIB));
         assert_eq!(summary.recommend(0), None);
+        let early = summary.recommend_so_far(0).unwrap();
+        assert_eq!((early.has_cpu(), early.memory_bytes), (false, 150 * MIB));
+
         summary.observe(0, Some(100), None);
         let at = |wall_ms| summary.recommend(wall_ms).map(|one| (one.memory_bytes / MIB, one.is_provisional()));
         assert_eq!((at(0), at(HOUR_MS)), (Some((150, true)), Some((125, true))));

@@ -83,7 +83,11 @@ impl View<'_> {
         row.remarks.extend(row.automatic.then(|| "sized automatically".into()));
         let Some(advised) = self.brain.state().recommendation(app, name, wall_ms) else { return row };
         (row.observed_ms, row.provisional) = (advised.observed_ms, advised.is_provisional());
-        row.used = Resources::of(advised.used.cpu_millis, advised.used.memory_bytes);
+        row.used.set(MEMORY_BYTES, advised.used.memory_bytes);
+        if advised.has_cpu() {
+            row.used.set(CPU_MILLIS, advised.used.cpu_millis);
+        }
+
         for (resource, word, amount) in
             [(CPU_MILLIS, "CPU", advised.cpu_millis), (MEMORY_BYTES, "memory", advised.memory_bytes)]
         {
@@ -92,6 +96,8 @@ impl View<'_> {
                 && service.autoscale.is_some_and(|policy| policy.cpu_percent > 0 && policy.max > 1)
             {
                 row.remarks.push("the CPU reservation sets the autoscaling target".into());
+            } else if resource == CPU_MILLIS && !advised.has_cpu() {
+                row.remarks.push("measuring the CPU use takes five minutes".into());
             } else if row.automatic {
                 row.recommended.set(resource, service.bounded(resource, amount));
             } else if (1..amount).contains(&limit) {

@@ -18,7 +18,7 @@ impl View<'_> {
         };
         let env = &self.brain.env;
         let text = |size: &Resources| {
-            let sized = SIZED.into_iter().filter(|name| service.is_auto_sized(name));
+            let sized = SIZED.into_iter().filter(|name| service.is_auto_sized(name) && size.get(name) > 0);
             sized.map(|name| of(name, size.get(name))).collect::<Vec<_>>().join(" and ")
         };
         let advice = match steward::recommended_size(env, app, spec, name) {

@@ -16,6 +16,8 @@ use super::disruption_budgets::check_seeds;
 
 const APP: &str = "shop";
 const MIB: u64 = 1 << 20;
+/// The time over which CPU use is averaged, in ms.
+const WINDOW_MS: u64 = 300_000;
 
 fn advice(cluster: &TestCluster, at: usize) -> Advice {
     cluster.view(at).advice(None).unwrap().finish()
@@ -35,7 +37,15 @@ fn measured(seed: u64, machines: usize, web: ServiceSpec) -> TestCluster {
     cluster.world.set_usage(APP, "web", |_, _| Usage::new(100, 100 * MIB));
     cluster.deploy(APP, vec![("web", web)]);
     await_peak(&mut cluster, 100);
+    await_cpu(&mut cluster);
     cluster
+}
+
+/// Waits until the client's machine knows the CPU use of the first service, and returns it.
+fn await_cpu(cluster: &mut TestCluster) -> u64 {
+    let used = |cluster: &TestCluster| advice(cluster, cluster.at).services[0].used.get(CPU_MILLIS);
+    cluster.wait("the CPU use is known", WINDOW_MS + 120_000, |cluster| used(cluster) > 0);
+    used(cluster)
 }
 
 /// The machines that have written a summary, each with the sequence number of its record.
@@ -87,6 +97,23 @@ fn advice_respects_limits_autoscaling_and_global_services() {
 }
 
 #[test]
+fn a_burst_at_the_start_counts_as_a_part_of_five_minutes() {
+    let mut cluster = TestCluster::with_capacity(5, 1, &Resources::of(4_000, 4_096 * MIB));
+    cluster.deploy(APP, vec![("web", service(1, 500))]);
+    let calm_ms = cluster.world.now_ms() + 45_000;
+    cluster
+        .world
+        .set_usage(APP, "web", move |_, now_ms| Usage::new(if now_ms < calm_ms { 1_000 } else { 0 }, 100 * MIB));
+
+    await_peak(&mut cluster, 100);
+    let early = advice(&cluster, 0).services.remove(0);
+    assert_eq!(early.recommended.0, [(MEMORY_BYTES.to_string(), 150 * MIB)].into());
+
+    let used = await_cpu(&mut cluster);
+    assert!((60..=160).contains(&used), "{used} millicores");
+}
+
+#[test]
 fn steady_use_writes_nothing() {
     let mut cluster = measured(3, 3, service(3, 500));
     cluster
@@ -106,9 +133,9 @@ fn a_new_steward_merges_the_summary_and_removal_deletes_it() {
     await_peak(&mut cluster, 100);
     cluster.world.set_usage(APP, "web", |_, _| Usage::new(800, 10 * MIB));
     cluster.world.crash(first, true);
-    cluster.wait("a second steward writes", 120_000, |cluster| records(cluster).len() == 2);
-    let used = advice(&cluster, cluster.at).services[0].used.clone();
-    assert_eq!(used, Resources::of(800, 100 * MIB));
+    cluster.wait("a second steward writes the new peak", WINDOW_MS + 120_000, |cluster| {
+        records(cluster).len() == 2 && advice(cluster, cluster.at).services[0].used == Resources::of(800, 100 * MIB)
+    });
 
     cluster.world.start(first);
     cluster.run(100_000);

@@ -20,6 +20,8 @@ pub(super) struct Peaks {
     tasks: BTreeMap<ClaimId, (ServiceKey, Meter)>,
     /// The services that run here, and those whose last peaks have not been recorded yet.
     services: BTreeMap<ServiceKey, Reporter>,
+    /// For each service, the window of a task that ended too early to fill it. The next task continues it.
+    unfinished: BTreeMap<ServiceKey, Meter>,
 }
 
 impl Peaks {
@@ -29,19 +31,29 @@ impl Peaks {
         for task in &sample.tasks {
             let start = || {
                 let id = &env.state.index().claim_of(&env.cx.me(), &task.claim)?.task;
-                let is_summarised = env.state.is_summarised(&id.app, &id.service);
-                is_summarised.then(|| ((id.app.clone(), id.service.clone()), Meter::new(now.ms)))
+                if !env.state.is_summarised(&id.app, &id.service) {
+                    return None;
+                }
+                let key = (id.app.clone(), id.service.clone());
+                let meter = self.unfinished.remove(&key).map_or(Meter::new(now.ms), |meter| meter.resume(now.ms));
+                Some((key, meter))
             };
             let Some((key, mut meter)) = ended.remove(&task.claim).or_else(start) else { continue };
             let reporter = self.services.entry(key.clone()).or_insert_with(|| Reporter::new(now.ms));
             reporter.observe(now.wall, meter.sample(now.ms, task.cpu_millis), Some(task.memory_bytes));
             self.tasks.insert(task.claim, (key, meter));
         }
+
         for (key, meter) in ended.into_values() {
-            if let Some((reporter, cpu_millis)) = self.services.get_mut(&key).zip(meter.finish()) {
+            // A short life is all the work of a job, but only the start of a service.
+            if !meter.has_full_window() && !is_batch(env, &key) {
+                self.unfinished.insert(key, meter);
+            } else if let Some((reporter, cpu_millis)) = self.services.get_mut(&key).zip(meter.finish()) {
                 reporter.observe(now.wall, Some(cpu_millis), None);
             }
         }
+
+        self.unfinished.retain(|key, _| env.state.is_summarised(&key.0, &key.1));
         let running: BTreeSet<&ServiceKey> = self.tasks.values().map(|(key, _)| key).collect();
         self.services.retain(|key, reporter| {
             env.state.is_summarised(&key.0, &key.1) && (reporter.has_news() || running.contains(key))
@@ -61,4 +73,9 @@ impl Peaks {
             }
         }
     }
+}
+
+fn is_batch(env: &Env, (app, name): &ServiceKey) -> bool {
+    let service = env.state.documents().get(app).and_then(|document| document.spec.services.get(name));
+    service.is_some_and(|service| service.is_batch())
 }

@@ -34,6 +34,6 @@ impl State {
     /// What one task of a service should reserve. `None` while there is too little data. `wall_ms` is the time by the
     /// majority of the clocks.
     pub(crate) fn recommendation(&self, app: &AppId, service: &str, wall_ms: u64) -> Option<Recommendation> {
-        self.index.summaries.merged(&(app.clone(), service.into()), wall_ms).recommend(wall_ms)
+        self.index.summaries.merged(&(app.clone(), service.into()), wall_ms).recommend_so_far(wall_ms)
     }
 }

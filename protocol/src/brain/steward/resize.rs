@@ -13,7 +13,7 @@ use crate::brain::{edits, rules};
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::model::auto_resources::SIZED;
 use crate::model::format::{amount, dimension};
-use crate::model::resources::MEMORY_BYTES;
+use crate::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use crate::model::{AppSpec, ClaimState, Resources, ServiceSpec};
 use crate::steward::resize::{self, Cause, Facts};
 use crate::wire::StopReason;
@@ -99,14 +99,22 @@ impl Steward {
 }
 
 /// The recommendation for a service, and the time for which it has been measured in ms. The owner of sidecars reserves
-/// for them too.
+/// for them too. The CPU is 0 until it has been measured.
 pub(crate) fn recommended_size(env: &Env, app: &AppId, spec: &AppSpec, name: &str) -> Option<(Resources, u64)> {
     let sidecars = spec.services.iter().filter(|(_, other)| other.sidecar_of() == Some(name));
     let (mut total, mut observed_ms, wall) = (Resources::default(), u64::MAX, env.majority_now().wall);
+    let mut has_cpu = true;
     for part in sidecars.map(|(sidecar, _)| sidecar.as_str()).chain([name]) {
         let one = env.state.recommendation(app, part, wall)?;
         total.add(&Resources::of(one.cpu_millis, one.memory_bytes));
         observed_ms = observed_ms.min(one.observed_ms);
+        has_cpu &= one.has_cpu();
+    }
+
+    // Memory may already grow, but the service counts as new, so nothing shrinks.
+    if !has_cpu {
+        total.set(CPU_MILLIS, 0);
+        observed_ms = 0;
     }
     Some((total, observed_ms))
 }
