@@ -100,6 +100,17 @@ impl Reporter {
         }
     }
 
+    /// Adds a kill of a task that had this much memory.
+    pub fn observe_kill(&mut self, wall_ms: u64, memory_bytes: u64) {
+        if self.own.observe_kill(wall_ms, memory_bytes) {
+            self.has_news = true;
+            self.is_urgent = true;
+            // The report is due at once, because a machine whose last task has ended takes no more samples.
+            self.urgent_ms = 0;
+            self.loaded_ms = 0;
+        }
+    }
+
     /// Whether some peak still has to reach the cluster's summary.
     pub fn has_news(&self) -> bool {
         self.has_news
@@ -125,7 +136,7 @@ impl Reporter {
             return None;
         }
         let news = self.own.beyond(&recorded);
-        self.is_urgent = recorded.used().is_none_or(|used| !used.covers(news.peak()));
+        self.is_urgent = news.killed_with().is_some() || recorded.used().is_none_or(|used| !used.covers(news.peak()));
         if self.is_urgent {
             self.urgent_ms = now_ms + URGENT_MS;
             return Some(news);
@@ -166,6 +177,22 @@ mod tests {
         let times =
             reports(|second| if second == 1_000 { 200 } else { 100 }, |second| (1_000..1_050).contains(&second));
         assert_eq!(times[..6], [20, 300, 1_000, 1_030, 1_060, 43_200]);
+    }
+
+    #[test]
+    fn a_kill_is_reported_at_once_and_until_the_summary_has_it() {
+        let mut reporter = Reporter::new(0);
+        reporter.observe(0, Some(100), Some(40 * MIB));
+        let mut recorded = reporter.report(0, 0, Summary::default).unwrap();
+
+        reporter.observe_kill(1_000, 200 * MIB);
+        assert!(reporter.report(1_000, 1_000, || recorded.clone()).is_some());
+        let repeated = reporter.report(31_000, 31_000, || recorded.clone()).unwrap();
+        assert!(repeated.is_valid());
+
+        recorded.merge(&repeated);
+        assert_eq!(recorded.recommend(31_000).unwrap().killed_with, Some(200 * MIB));
+        assert_eq!(reporter.report(61_000, 61_000, || recorded.clone()), None);
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub struct Recommendation {
     pub used: Size,
     /// How long the service has been measured, in ms. It stops growing after a week.
     pub observed_ms: u64,
+    /// The most bytes that a task had when it was killed for memory during that time. The amounts above ignore the kill.
+    pub killed_with: Option<u64>,
 }
 
 impl Recommendation {
@@ -60,6 +62,7 @@ impl Summary {
             memory_bytes: with_margin(used.memory_bytes, margin).next_multiple_of(MIB).max(MEMORY_BYTES_MIN),
             used,
             observed_ms,
+            killed_with: self.killed_with(),
         })
     }
 

@@ -25,6 +25,9 @@ pub struct Summary {
     pub(crate) since: Option<u64>,
     /// The millicores and the bytes, by the number of the period since the Unix epoch. Unmeasured CPU use is 0.
     periods: BTreeMap<u64, (u64, u64)>,
+    /// The most bytes that a task had when it was killed for memory, for those of `periods` that had a kill.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    kills: BTreeMap<u64, u64>,
 }
 
 impl Summary {
@@ -37,23 +40,39 @@ impl Summary {
         self.raise(wall_ms / PERIOD_MS, (cpu, memory))
     }
 
+    /// Adds a kill of a task that had this much memory. Returns whether the summary changed.
+    pub(crate) fn observe_kill(&mut self, wall_ms: u64, memory_bytes: u64) -> bool {
+        self.observe(wall_ms, None, None);
+        self.raise_kill(wall_ms / PERIOD_MS, memory_bytes.min(AMOUNT_MAX))
+    }
+
+    /// The most bytes that a task had when it was killed for memory.
+    pub(crate) fn killed_with(&self) -> Option<u64> {
+        self.kills.values().copied().max()
+    }
+
     /// Adds everything that another summary has seen.
     pub fn merge(&mut self, other: &Self) {
         self.since = self.since.into_iter().chain(other.since).min();
         for (period, peak) in &other.periods {
             self.raise(*period, *peak);
         }
+        for (period, bytes) in &other.kills {
+            self.raise_kill(*period, *bytes);
+        }
     }
 
-    /// Whether merging `other` would raise no peak.
+    /// Whether merging `other` would raise no peak and add no kill.
     pub fn covers(&self, other: &Self) -> bool {
         other.periods.iter().all(|(period, peak)| self.has(*period, *peak))
+            && other.kills.iter().all(|(period, bytes)| self.has_kill(*period, *bytes))
     }
 
-    /// The periods of this summary in which it has a higher peak than `other`.
+    /// The periods of this summary in which it has a higher peak than `other`, or a kill that `other` lacks.
     pub(crate) fn beyond(&self, other: &Self) -> Self {
         let mut news = self.clone();
-        news.periods.retain(|period, peak| !other.has(*period, *peak));
+        news.kills.retain(|period, bytes| !other.has_kill(*period, *bytes));
+        news.periods.retain(|period, peak| !other.has(*period, *peak) || news.kills.contains_key(period));
         news
     }
 
@@ -68,8 +87,9 @@ impl Summary {
     }
 
     fn before(&self, period: u64) -> Self {
-        let periods = self.periods.range(..period);
-        Self { since: self.since, periods: periods.map(|(period, peak)| (*period, *peak)).collect() }
+        let periods = self.periods.range(..period).map(|(period, peak)| (*period, *peak)).collect();
+        let kills = self.kills.range(..period).map(|(period, bytes)| (*period, *bytes)).collect();
+        Self { since: self.since, periods, kills }
     }
 
     /// The highest use in any period.
@@ -80,7 +100,9 @@ impl Summary {
 
     /// Whether a summary from another peer is within the bounds.
     pub fn is_valid(&self) -> bool {
-        self.periods.len() <= PERIODS_MAX && Size::new(AMOUNT_MAX, AMOUNT_MAX).covers(self.peak())
+        self.periods.len() <= PERIODS_MAX
+            && Size::new(AMOUNT_MAX, AMOUNT_MAX).covers(self.peak())
+            && self.kills.iter().all(|(period, bytes)| self.periods.contains_key(period) && *bytes <= AMOUNT_MAX)
     }
 
     /// The peak of each period, oldest first.
@@ -91,8 +113,26 @@ impl Summary {
     fn has(&self, period: u64, (cpu, memory): (u64, u64)) -> bool {
         match self.periods.get(&period) {
             Some(held) => held.0 >= cpu && held.1 >= memory,
-            None => self.periods.len() >= PERIODS_MAX && self.periods.range(..period).next().is_none(),
+            None => self.has_dropped(period),
         }
+    }
+
+    fn has_kill(&self, period: u64, bytes: u64) -> bool {
+        self.kills.get(&period).is_some_and(|held| *held >= bytes) || self.has_dropped(period)
+    }
+
+    /// Whether a period is older than all that a full summary holds.
+    fn has_dropped(&self, period: u64) -> bool {
+        self.periods.len() >= PERIODS_MAX && self.periods.range(..=period).next().is_none()
+    }
+
+    /// The period's peaks must have been added before.
+    fn raise_kill(&mut self, period: u64, bytes: u64) -> bool {
+        if self.has_kill(period, bytes) {
+            return false;
+        }
+        self.kills.insert(period, bytes);
+        true
     }
 
     fn raise(&mut self, period: u64, (cpu, memory): (u64, u64)) -> bool {
@@ -101,8 +141,10 @@ impl Summary {
         }
         let held = self.periods.entry(period).or_default();
         *held = (held.0.max(cpu), held.1.max(memory));
-        if self.periods.len() > PERIODS_MAX {
-            self.periods.pop_first();
+        if self.periods.len() > PERIODS_MAX
+            && let Some((oldest, _)) = self.periods.pop_first()
+        {
+            self.kills.remove(&oldest);
         }
         true
     }
@@ -123,6 +165,9 @@ mod tests {
         for step in 0..seed * 5 {
             let noise = (seed * 1_000 + step).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
             summary.observe(noise % (60 * PERIOD_MS), Some(noise % 997), Some(noise % 1_009 * MIB));
+            if step % 4 == 0 {
+                summary.observe_kill(noise % (60 * PERIOD_MS), noise % 13 * MIB);
+            }
         }
         summary
     }
@@ -140,7 +185,7 @@ mod tests {
             let both = merged(a, b);
             assert_eq!((&both, &merged(&both, a)), (&merged(b, a), &both));
             assert!(both.is_valid() && both.covers(a) && both.covers(b));
-            assert_eq!(a.covers(b), both.periods == a.periods);
+            assert_eq!(a.covers(b), both.periods == a.periods && both.kills == a.kills);
             all.iter().for_each(|c| assert_eq!(merged(&both, c), merged(a, &merged(b, c))));
         }
     }
@@ -149,10 +194,12 @@ mod tests {
     fn a_peak_lasts_a_week_and_the_size_stays_constant() {
         let mut summary = Summary::default();
         summary.observe(0, Some(u64::MAX), Some(u64::MAX));
+        summary.observe_kill(0, u64::MAX);
         for period in 1..1_000 {
             summary.observe(period * PERIOD_MS, Some(0), Some(1));
             assert!(summary.is_valid());
             assert_eq!(summary.peak() == Size::new(CPU_MILLIS_MIN, MIB), period > 28, "period {period}");
+            assert_eq!(summary.killed_with().is_none(), period > 28, "period {period}");
         }
     }
 

@@ -7,6 +7,7 @@ use rialto_sizing::{Packing, Size};
 use super::View;
 use crate::api::{Advice, ServiceAdvice};
 use crate::base::ids::AppId;
+use crate::model::auto_resources::with_headroom;
 use crate::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use crate::model::{AppSpec, Claim, Mode, Resources};
 
@@ -88,8 +89,11 @@ impl View<'_> {
             row.used.set(CPU_MILLIS, advised.used.cpu_millis);
         }
 
+        // No sample shows the peak that caused a kill, so the task needs more than it had then.
+        let after_kill = advised.killed_with.map_or(0, with_headroom);
+        let memory_bytes = advised.memory_bytes.max(after_kill);
         for (resource, word, amount) in
-            [(CPU_MILLIS, "CPU", advised.cpu_millis), (MEMORY_BYTES, "memory", advised.memory_bytes)]
+            [(CPU_MILLIS, "CPU", advised.cpu_millis), (MEMORY_BYTES, "memory", memory_bytes)]
         {
             let limit = service.limits.get(resource);
             if resource == CPU_MILLIS
@@ -101,11 +105,17 @@ impl View<'_> {
             } else if row.automatic {
                 row.recommended.set(resource, service.bounded(resource, amount));
             } else if (1..amount).contains(&limit) {
-                row.remarks.push(format!("the use is near the {word} limit"));
+                if resource == CPU_MILLIS || advised.killed_with.is_none() {
+                    row.remarks.push(format!("the use is near the {word} limit"));
+                }
                 row.recommended.set(resource, limit);
             } else {
                 row.recommended.set(resource, amount);
             }
+        }
+
+        if advised.killed_with.is_some() {
+            row.remarks.push("a task was killed for memory".into());
         }
         row
     }

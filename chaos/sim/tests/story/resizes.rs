@@ -151,6 +151,15 @@ fn a_task_that_is_killed_for_memory_gets_more_at_once_within_its_bound() {
 }
 
 #[test]
+fn memory_does_not_shrink_after_a_kill_at_its_bound() {
+    let mut cluster = TestCluster::new(529, 1);
+    deploy(&mut cluster, with_bounds(stated(1, 200), Resources::default(), Resources::of(0, 200 * MIB)));
+    cluster.world.set_usage(APP, "web", |spec, _| Usage::new(10, if spec.attempt == 1 { 400 } else { 20 } * MIB));
+    cluster.wait("the CPU shrinks", 600_000, |cluster| size(cluster).0 < 1_000);
+    assert_eq!((size(&cluster).1, cluster.world.usage_totals().limit_kills), (200, 1));
+}
+
+#[test]
 fn the_retry_of_a_job_has_more_memory() {
     let mut cluster = TestCluster::new(523, 1);
     let command = vec!["sleep".into(), "4000".into()];

@@ -1,10 +1,12 @@
 //! The summaries of services' use: what they recommend, what they cost, and where they are kept.
 
+use rialto_protocol::Input;
 use rialto_protocol::api::Advice;
 use rialto_protocol::base::injected_bug::SummaryBug;
 use rialto_protocol::model::autoscale::Autoscale;
 use rialto_protocol::model::namespace::Quota;
 use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
+use rialto_protocol::model::sample::{MachineSample, TaskSample};
 use rialto_protocol::model::{Mode, Resources, ServiceSpec};
 use rialto_sim::invariants::SUMMARIES;
 use rialto_sim::oracle::AppEdit;
@@ -114,6 +116,32 @@ fn a_burst_at_the_start_counts_as_a_part_of_five_minutes() {
 }
 
 #[test]
+fn advice_remembers_a_kill_of_a_task_or_of_one_process() {
+    let limited = |mib: u64| ServiceSpec { limits: Resources::of(0, mib * MIB), ..service(1, 500) };
+    for is_whole_task in [true, false] {
+        let mut cluster = measured(6, 1, limited(200));
+        if is_whole_task {
+            cluster
+                .world
+                .set_usage(APP, "web", |task, _| Usage::new(100, if task.attempt == 1 { 400 } else { 100 } * MIB));
+        } else {
+            let claim = *cluster.world.machines[0].executor.live.keys().next().unwrap();
+            let mut task = TaskSample::new(claim, 100, 100 * MIB);
+            task.oom_kills = 1;
+            cluster.world.tell(0, Input::Sample(Box::new(MachineSample::new(vec![task], None))));
+        }
+        cluster.run(30_000);
+        let row = advice(&cluster, 0).services.remove(0);
+        assert_eq!(row.recommended.get(MEMORY_BYTES), 200 * MIB);
+        assert_eq!(row.remarks, ["a task was killed for memory"]);
+
+        cluster.deploy(APP, vec![("web", limited(1_024))]);
+        cluster.run(30_000);
+        assert_eq!(advice(&cluster, 0).services[0].recommended.get(MEMORY_BYTES), 300 * MIB);
+    }
+}
+
+#[test]
 fn steady_use_writes_nothing() {
     let mut cluster = measured(3, 3, service(3, 500));
     cluster
@@ -133,7 +161,7 @@ fn a_new_steward_merges_the_summary_and_removal_deletes_it() {
     await_peak(&mut cluster, 100);
     cluster.world.set_usage(APP, "web", |_, _| Usage::new(800, 10 * MIB));
     cluster.world.crash(first, true);
-    cluster.wait("a second steward writes the new peak", WINDOW_MS + 120_000, |cluster| {
+    cluster.wait("a second steward writes the new peak", 2 * WINDOW_MS + 120_000, |cluster| {
         records(cluster).len() == 2 && advice(cluster, cluster.at).services[0].used == Resources::of(800, 100 * MIB)
     });
 

@@ -38,7 +38,8 @@ impl Agent {
 
     fn follow_task(&mut self, env: &mut Env, task: &TaskSample, earlier_ms: Option<u64>) {
         let running = self.bidder.claims.get_mut(&task.claim).filter(|mine| mine.claim.state == ClaimState::Running);
-        let Some(claim) = running.map(|mine| &mut mine.claim) else { return };
+        let Some(mine) = running else { return };
+        let claim = &mut mine.claim;
         if task.oom_kills == 0 && !claim.oom_killed {
             return;
         }
@@ -50,6 +51,7 @@ impl Agent {
             let text =
                 format!("out of memory: {} by the kernel; the task keeps running", count(task.oom_kills, "kill"));
             env.note_in(&claim.task.app.namespace, "out-of-memory", claim.task.to_string(), text);
+            self.peaks.killed(env, claim, mine.spec.as_deref());
         }
         let is_shown = now_ms < last_ms + SHOWN_MS;
         if std::mem::replace(&mut claim.oom_killed, is_shown) != is_shown {

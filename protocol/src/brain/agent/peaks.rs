@@ -7,7 +7,9 @@ use rialto_sizing::{Meter, Reporter};
 use crate::base::ids::{ClaimId, PeerId};
 use crate::brain::env::Env;
 use crate::ledger::index::summaries::ServiceKey;
+use crate::model::resources::MEMORY_BYTES;
 use crate::model::sample::MachineSample;
+use crate::model::{Claim, TaskSpec};
 use crate::wire::PROTOCOL_POOL;
 use crate::wire::traffic::TrafficMessage;
 
@@ -59,6 +61,28 @@ impl Peaks {
             env.state.is_summarised(&key.0, &key.1) && (reporter.has_news() || running.contains(key))
         });
 
+        self.report(env);
+    }
+
+    /// Records that the kernel has killed a task or one of its processes. No sample shows the peak that caused it.
+    pub(super) fn killed(&mut self, env: &mut Env, claim: &Claim, spec: Option<&TaskSpec>) {
+        let key = (claim.task.app.clone(), claim.task.service.clone());
+        if !env.state.is_summarised(&key.0, &key.1) {
+            return;
+        }
+
+        let limit = spec.map_or(0, |spec| spec.limits.get(MEMORY_BYTES));
+        let reserved = claim.need.get(MEMORY_BYTES);
+        let now = env.majority_now();
+        let reporter = self.services.entry(key).or_insert_with(|| Reporter::new(now.ms));
+        reporter.observe_kill(now.wall, limit.max(reserved));
+
+        self.report(env);
+    }
+
+    /// Sends the reports that are due.
+    fn report(&mut self, env: &mut Env) {
+        let now = env.majority_now();
         let mut reports: BTreeMap<PeerId, Vec<_>> = BTreeMap::new();
         for (key, reporter) in &mut self.services {
             let recorded = || env.state.index().summaries.merged(key, now.wall);

@@ -111,6 +111,7 @@ impl Agent {
         let before = mine.claim.clone();
         if matches!(report, TaskReport::Exited { oom_killed: true, .. }) && !before.oom_killed {
             self.oom_kills.count += 1;
+            self.peaks.killed(env, &before, mine.spec.as_deref());
         }
         let urgency = apply_report(env, mine, report);
 

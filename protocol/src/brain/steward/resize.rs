@@ -11,7 +11,7 @@ use crate::base::injected_bug::ResizeBug;
 use crate::brain::env::Env;
 use crate::brain::{edits, rules};
 use crate::ledger::index::{ClaimEntry, Slots};
-use crate::model::auto_resources::SIZED;
+use crate::model::auto_resources::{SIZED, with_headroom};
 use crate::model::format::{amount, dimension};
 use crate::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use crate::model::{AppSpec, ClaimState, Resources, ServiceSpec};
@@ -104,11 +104,19 @@ pub(crate) fn recommended_size(env: &Env, app: &AppId, spec: &AppSpec, name: &st
     let sidecars = spec.services.iter().filter(|(_, other)| other.sidecar_of() == Some(name));
     let (mut total, mut observed_ms, wall) = (Resources::default(), u64::MAX, env.majority_now().wall);
     let mut has_cpu = true;
+    let mut killed_with = None;
     for part in sidecars.map(|(sidecar, _)| sidecar.as_str()).chain([name]) {
         let one = env.state.recommendation(app, part, wall)?;
         total.add(&Resources::of(one.cpu_millis, one.memory_bytes));
         observed_ms = observed_ms.min(one.observed_ms);
         has_cpu &= one.has_cpu();
+        killed_with = killed_with.max(one.killed_with);
+    }
+
+    // A kill raises the size only when it happens, and if the bounds allow it. Afterwards it keeps memory from shrinking.
+    if let Some(bytes) = killed_with {
+        let held = with_headroom(bytes).min(spec.services.get(name)?.reserved(MEMORY_BYTES));
+        total.set(MEMORY_BYTES, total.get(MEMORY_BYTES).max(held));
     }
 
     // Memory may already grow, but the service counts as new, so nothing shrinks.
