@@ -28,7 +28,7 @@ pub struct ServiceAdvice {
     pub tasks: u32,
     /// It is empty for a sidecar, because the amount of its owner includes it.
     pub reserved: Resources,
-    /// The week's peak for memory, and the use at busy times for CPU. It is empty until a task has been measured.
+    /// The week's peak for memory, and the use at busy times for CPU. Each is absent until it has been measured.
     pub used: Resources,
     /// It stays within the service's limits, or its bounds if it is sized automatically.
     /// It lacks CPU if the service autoscales by CPU.
