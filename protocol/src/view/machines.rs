@@ -182,6 +182,7 @@ impl View<'_> {
         let mut findings = self.findings_within(reach);
         // The driver says more about this machine's disk.
         findings.retain(|finding| finding.machine != Some(self.brain.me()));
+        let waiting = self.summarize_waiting_apps(&mut findings);
         Status {
             cluster_id: self.brain.config().cluster.hex(),
             machine: self.brain.state().machine_name(&self.brain.me()),
@@ -192,7 +193,7 @@ impl View<'_> {
             tasks_pending: self.pending(reach),
             holding_back: self.held_back(reach),
             holding_back_ms: self.gate_opens_ms().flatten().map(|opens_ms| opens_ms.saturating_sub(self.now.ms)),
-            warnings: lines(&findings, self.namespace),
+            warnings: [lines(&findings, self.namespace), waiting].concat(),
             refused: BTreeMap::new(),
             subnet: self.network_machines().own.map(|(_, subnet)| subnet.to_string()),
             links: Vec::new(),

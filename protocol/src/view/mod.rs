@@ -99,6 +99,7 @@ mod volume_groups;
 mod volume_moves;
 mod volume_presence;
 mod volume_snapshots;
+mod waiting_apps;
 
 use std::sync::Arc;
 

@@ -92,5 +92,6 @@ mod volume_moves;
 mod volume_presence;
 mod volume_snapshots;
 mod volumes;
+mod waiting_status;
 mod way_back;
 mod write_shares;
