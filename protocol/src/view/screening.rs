@@ -5,7 +5,7 @@
 //! - A task counts as placed only if it fits wherever the other displaced tasks go. Whatever this module does not model
 //!   goes to the simulator, so a new rule of placement needs a line in `is_simple`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Reach, View};
 use crate::api::findings::only_machine;
@@ -61,15 +61,24 @@ impl View<'_> {
             return None;
         }
         let demands = self.demands(lost)?;
+
+        // Many services share a size, so comparing each with the sizes is far cheaper than with all other services.
+        let mut sizes = BTreeMap::new();
+        for demand in &demands {
+            let (_, count) = sizes.entry((&demand.need.0, demand.only)).or_insert((demand, 0));
+            *count += u64::from(demand.count);
+        }
+
         let mut screened = Screened::default();
-        for (at, demand) in demands.iter().enumerate() {
+        for demand in &demands {
             let room = self.room_for(demand.document, demand.name, demand.only, lost);
             // The simulator names the rule that excludes all machines.
             let most = u64::from(*room.iter().max()?);
             let meets = |other: &Demand<'_>| other.only.zip(demand.only).is_none_or(|(one, two)| one == two);
-            let rivals = demands.iter().enumerate().filter(|(other_at, other)| *other_at != at && meets(other));
-            let taken: u64 =
-                rivals.map(|(_, other)| u64::from(other.count) * displaced(&demand.need, &other.need).min(most)).sum();
+            let taken_by = |other: &Demand<'_>, count: u64| count * displaced(&demand.need, &other.need).min(most);
+            let rivals = sizes.values().filter(|(other, _)| meets(other));
+            let taken_by_all: u64 = rivals.map(|(other, count)| taken_by(other, *count)).sum();
+            let taken = taken_by_all - taken_by(demand, u64::from(demand.count));
             if room.into_iter().map(u64::from).sum::<u64>() < taken + u64::from(demand.count.max(1)) {
                 // Such a task may preempt a service.
                 self.must_outlast(demand.document, demand.name).then_some(())?;
@@ -104,7 +113,25 @@ impl View<'_> {
             self.is_simple(document, name, lost).then_some(())?;
             all.push(Demand { document, name, need: spec.need(), count, only });
         }
-        Some(all)
+
+        // These two rules visit whole namespaces, so they are not asked for each service.
+        let namespaces: BTreeSet<&str> = all.iter().map(|demand| demand.document.app.namespace.as_str()).collect();
+        let are_within_limits = namespaces.into_iter().all(|namespace| self.may_replace_tasks(namespace));
+        (are_within_limits && !self.is_any_avoided(&all)).then_some(all)
+    }
+
+    /// Whether an anti-affinity rule names one of these services with its app.
+    fn is_any_avoided(&self, demands: &[Demand<'_>]) -> bool {
+        let mut avoided = BTreeSet::new();
+        for (document, name) in self.services_within(Reach::Cluster) {
+            let others = document.spec.services[name].placement.apart_from.iter();
+            avoided.extend(others.map(|other| (document.app.namespace.as_str(), other.clone())));
+        }
+
+        demands.iter().any(|demand| {
+            let app = &demand.document.app;
+            avoided.contains(&(app.namespace.as_str(), format!("{}/{}", app.name, demand.name)))
+        })
     }
 
     /// Whether a service starts tasks later by itself, because it sleeps or has a schedule.
@@ -144,7 +171,7 @@ impl View<'_> {
         }
     }
 
-    /// Whether only room and the filters of machines decide if a service's tasks start elsewhere.
+    /// Whether, by a service's own rules, only room and the filters of machines decide if its tasks start elsewhere.
     fn is_simple(&self, document: &Document, name: &str, lost: &[PeerId]) -> bool {
         let env = &self.brain.env;
         let app = &document.app;
@@ -152,10 +179,6 @@ impl View<'_> {
         let keeps_image = |image: &rules::NamedImage| {
             let copies = image.copies(env, &app.namespace);
             copies.is_empty() || copies.iter().any(|copy| !lost.contains(&copy.peer) && self.is_up_now(&copy.peer))
-        };
-        let names_it = |(other, service): (&std::sync::Arc<Document>, &String)| {
-            let apart = &other.spec.services[service].placement.apart_from;
-            !apart.is_empty() && apart.contains(&format!("{}/{name}", app.name))
         };
         spec.mode == Mode::Replicated
             && !spec.gang
@@ -170,9 +193,7 @@ impl View<'_> {
                 .all(|(what, amount)| *amount == 0 || [CPU_MILLIS, MEMORY_BYTES].contains(&what.as_str()))
             && self.brain.state().progress_of(app, name).is_none_or(|progress| !progress.is_on())
             && rules::apart_from(env, app, name, spec).is_empty()
-            && !self.in_namespace(&app.namespace).services_within(Reach::Namespace).any(names_it)
             && rules::images_to_start(env, app, name, spec).iter().all(keeps_image)
-            && self.may_replace_tasks(&app.namespace)
     }
 
     /// Whether a namespace's limits let each lost task have a replacement.
