@@ -1,4 +1,4 @@
-//! `rialto check --offline` and its patch, on small files and on real projects.
+//! `rialto check --offline` and its patch, on small files and on real projects, and the output for a deployed app.
 
 mod program;
 
@@ -17,7 +17,7 @@ use rialto_protocol::model::{AppSpec, Condition, FailureAction, Resources, Seque
 use rialto_sim::World;
 use rialto_sim::foresee::check_losses;
 use rialto_sim::test_cluster::TestCluster;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// Compose files, and a directory for their patch.
@@ -249,5 +249,18 @@ fn lose_machine(spec: &AppSpec, victim: usize) {
             outage.subject,
             view.tasks(&Default::default())
         );
+    }
+}
+
+#[test]
+fn the_last_line_says_when_the_forecast_has_no_answer() {
+    for (subject, gap) in [("forecast", "; room to fail over was not checked"), ("shop.web", "")] {
+        let (_dir, peer) = program::peer(move |_, response| {
+            let row =
+                json!({ "kind": "forecast", "subject": subject, "severity": "warning", "text": "a", "cure": "b" });
+            response.json(json!({ "findings": [row], "is_checking": false }));
+        });
+        let (code, out, err) = program::invoke(&peer, "check shop");
+        assert_eq!((code, out.lines().last()), (0, Some(&*format!("0 serious findings, 1 warning{gap}"))), "{err}");
     }
 }

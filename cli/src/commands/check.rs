@@ -30,7 +30,7 @@ pub async fn check(client: &Client, out: Output, check: &Check) -> Result<Exit, 
     let app = app.ok_or_else(|| Failure::usage("--patch needs the name of an app, or its files with -f"))?;
     let mut rows = fetch(client, Some(app)).await?.findings;
     // The file outlasts the present state of the forecast.
-    rows.retain(|row| row.subject != Finding::FORECAST);
+    rows.retain(|row| !is_unconfirmed(row));
     let mut options = PatchOptions::default();
     for name in rows.iter().filter(|row| row.kind == Finding::SINGLE_COPY).map(|row| &row.subject) {
         // A volume that cannot be measured gets the default size, which grows.
@@ -73,6 +73,11 @@ async fn settled(client: &Client, app: Option<&str>) -> Result<Vec<FindingRow>, 
     }
 }
 
+/// Whether a row says that the forecast has no current answer.
+fn is_unconfirmed(row: &FindingRow) -> bool {
+    row.kind == Finding::FORECAST && row.subject == Finding::FORECAST
+}
+
 fn serious(rows: &[FindingRow]) -> u64 {
     rows.iter().filter(|row| row.severity == Severity::Serious).count() as u64
 }
@@ -94,7 +99,9 @@ fn text(rows: &[FindingRow]) -> String {
         }
     }
     let warnings = human::count(rows.len() as u64 - serious(rows), "warning");
-    format!("{text}{}, {warnings}\n", human::count(serious(rows), "serious finding"))
+    // The counts alone would pass for a complete result.
+    let gap = if rows.iter().any(is_unconfirmed) { "; room to fail over was not checked" } else { "" };
+    format!("{text}{}, {warnings}{gap}\n", human::count(serious(rows), "serious finding"))
 }
 
 fn print_patch(
