@@ -1,6 +1,6 @@
 //! What ties work to a machine, and the losses that the standing forecast decides without a simulation.
 
-use rialto_operations::findings::findings;
+use rialto_operations::findings::{FindingList, findings, list, list_ahead_of_forecast};
 use rialto_operations::forecast::{Cause, Facts, Job, State, standing};
 use rialto_protocol::compose;
 use rialto_protocol::event::Description;
@@ -84,6 +84,44 @@ fn an_outage_is_no_all_clear_and_stands_under_its_cause() {
     let cause = |app| findings(&view, "default", Some(app)).into_iter().find(|one| one.kind == "service_down")?.cause;
     assert_eq!([cause("shop"), cause("site")], [Some(("machine_down", format!("m{lost}"))), None]);
     assert_eq!([view.remarks_for("shop").len(), view.remarks_for("site").len()], [1, 0]);
+}
+
+/// The findings of `shop` at a peer that does not wait for the forecast. The first `voters` machines vote.
+fn ahead(cluster: &TestCluster, voters: usize) -> Option<FindingList> {
+    let mut facts = Facts::default();
+    facts.voters = cluster.world.machines[..voters].iter().map(|machine| machine.id).collect();
+    list_ahead_of_forecast(&cluster.view(1), "shop", facts)
+}
+
+#[test]
+fn an_app_is_checked_ahead_of_the_forecast_with_the_same_result() {
+    for keys in ["cpus: 0.1", "volumes: ['/srv/db:/data']", "deploy: {placement: {constraints: [node.hostname == m1]}}"]
+    {
+        let mut cluster = running(1, &format!("services: {{db: {{image: host, command: serve, {keys}}}}}"));
+        cluster.run(60_000);
+        let listed = |cluster: &TestCluster| list(&cluster.view(1), "default", Some("shop"), Vec::new());
+        assert!(listed(&cluster).is_checking, "{keys}");
+
+        let early = ahead(&cluster, 3);
+        check(&mut cluster);
+        assert_eq!(early, Some(listed(&cluster)), "{keys}");
+    }
+}
+
+#[test]
+fn an_app_is_not_checked_ahead_of_the_forecast_if_arithmetic_cannot_tell() {
+    let file = |cpus: &str| format!("services: {{db: {{image: host, command: serve, cpus: {cpus}}}}}");
+    assert_eq!(ahead(&running(1, &file("3")), 3), None, "only m0 is large enough");
+
+    let mut cluster = running(1, &file("0.1"));
+    cluster.run(60_000);
+    assert!(ahead(&cluster, 3).is_some());
+    assert_eq!(ahead(&cluster, 0), None, "no voter answers");
+    assert_eq!(ahead(&cluster, 1), None, "one loss ends the quorum");
+
+    cluster.deploy("large", vec![("web", service(1, 9_000))]);
+    cluster.run(10_000);
+    assert_eq!(ahead(&cluster, 3), None, "a pending task competes for room");
 }
 
 #[test]

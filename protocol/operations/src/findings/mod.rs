@@ -27,7 +27,7 @@ pub use route_errors::RouteWatch;
 pub(crate) use route_errors::failing_routes;
 pub use symptoms::reported_symptoms;
 
-use crate::forecast::{State, standing};
+use crate::forecast::{Facts, StandingForecast, State, standing, without_simulation};
 
 /// The most findings in a response.
 const ROWS_MAX: usize = 5_000;
@@ -69,17 +69,27 @@ pub(crate) fn symptoms(view: &View<'_>, scope: &str) -> Vec<Finding> {
 
 /// The symptoms and the risks of a namespace, or with [`CLUSTER`] of everything. With `app`, only those that concern it.
 pub fn findings(view: &View<'_>, scope: &str, app: Option<&str>) -> Vec<Finding> {
-    select(view, scope, app).0
+    select(view, scope, app, &standing(view, scope))
 }
 
 /// Like [`findings`], as a response. `local` are the findings that only the responding machine knows.
 pub fn list(view: &View<'_>, scope: &str, app: Option<&str>, local: Vec<Finding>) -> FindingList {
-    let (mut all, state) = select(view, scope, app);
+    let forecast = standing(view, scope);
+    let mut all = select(view, scope, app, &forecast);
     all.extend(local);
-    FindingList { findings: rows(all), is_checking: matches!(state, State::Pending | State::Outdated) }
+    FindingList { findings: rows(all), is_checking: matches!(forecast.state, State::Pending | State::Outdated) }
 }
 
-fn select(view: &View<'_>, scope: &str, app: Option<&str>) -> (Vec<Finding>, State) {
+/// The [`list`] of an app of the view's namespace, as it will be once the standing forecast is current. `None` if that
+/// needs a simulation. `facts` must have the voters, and the volumes of this app's images.
+#[doc(hidden)]
+pub fn list_ahead_of_forecast(view: &View<'_>, app: &str, facts: Facts) -> Option<FindingList> {
+    let scope = view.current_namespace();
+    let forecast = without_simulation(view, scope, facts)?;
+    Some(FindingList { findings: rows(select(view, scope, Some(app), &forecast)), is_checking: false })
+}
+
+fn select(view: &View<'_>, scope: &str, app: Option<&str>, forecast: &StandingForecast) -> Vec<Finding> {
     let mut all = symptoms(view, scope);
     all.retain(|finding| !finding.is_uncertain);
     if let Some(app) = app {
@@ -88,9 +98,8 @@ fn select(view: &View<'_>, scope: &str, app: Option<&str>) -> (Vec<Finding>, Sta
         let is_common = |kind| [Finding::QUORUM_LOST, Finding::NOTIFICATION_FAILED].contains(&kind);
         all.retain(|one| is_own(one) || is_common(one.kind) || causes.contains(&(one.kind, one.subject.clone())));
     }
-    let forecast = standing(view, scope);
-    risks::add(&mut all, view, scope, app, &forecast);
-    (all, forecast.state)
+    risks::add(&mut all, view, scope, app, forecast);
+    all
 }
 
 /// Orders findings for a reader, and gives each a cure.

@@ -227,6 +227,33 @@ fn outage(view: &View<'_>, scope: &str, findings: &Findings) -> Option<String> {
 
 /// The forecast for a namespace, or with [`CLUSTER`] for all.
 pub fn standing(view: &View<'_>, scope: &str) -> StandingForecast {
+    with_answer(view, scope, latest(view))
+}
+
+/// Like [`standing`], but from a check of its own, which is not published. `None` if only the worker can tell.
+///
+/// It finds the volumes of an image only for the services that `facts` covers.
+pub(crate) fn without_simulation(view: &View<'_>, scope: &str, facts: Facts) -> Option<StandingForecast> {
+    // The arithmetic occupies the brain, for a time that grows with the number of machines.
+    if facts.voters.is_empty() || view.members_seen() > AUTO_MACHINES_MAX {
+        return None;
+    }
+
+    let job = Job::new(view, facts);
+    if job.needs_simulation() {
+        return None;
+    }
+
+    let answer = Answer {
+        as_of: view.cluster_time(),
+        digest: view.placement_digest(),
+        findings: job.first_findings(),
+        ..Answer::default()
+    };
+    Some(with_answer(view, scope, Some(answer)))
+}
+
+fn with_answer(view: &View<'_>, scope: &str, answer: Option<Answer>) -> StandingForecast {
     let mut forecast = StandingForecast {
         mode: mode(view),
         state: State::Pending,
@@ -239,7 +266,6 @@ pub fn standing(view: &View<'_>, scope: &str) -> StandingForecast {
     if let Some(reason) = why_off(view) {
         return StandingForecast { state: State::Off, summary: reason.into(), ..forecast };
     }
-    let answer = latest(view);
     let findings = with_ties(view, answer.as_ref().map(|answer| answer.findings.clone()).unwrap_or_default());
     forecast.risks = findings.risks(view, scope);
     forecast.assumptions = assumptions::of_scope(view, scope);
