@@ -34,7 +34,7 @@ pub use self::ports::{NetworkAllocation, PORTS};
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId};
 use crate::base::order::OrderBy;
 use crate::base::time::Now;
-use crate::model::resources::DISK_BYTES;
+use crate::model::resources::{DISK_BYTES, PORT_PREFIX};
 use crate::model::{Machine, Resources, Subnet};
 use crate::placement::mix::Mix;
 use crate::placement::preemption::Cost;
@@ -187,10 +187,23 @@ impl Bidder {
         Cow::Owned(used)
     }
 
-    /// The total resources of claims and reservations, and those that are withheld.
-    fn taken(&self) -> Resources {
+    /// One dimension of [`Self::used`].
+    fn used_amount(&self, name: &str) -> u64 {
+        self.used.get(name).saturating_sub(self.shared.get(name))
+    }
+
+    /// Like [`Self::used`], but with only the ports that `need` names. See [`Resources::relevant_to`].
+    pub(crate) fn used_for(&self, need: &Resources) -> Resources {
+        let mut used = self.used.relevant_to(need);
+        used.sub(&self.shared);
+        used
+    }
+
+    /// The total resources of claims and reservations, and those that are withheld. Of the ports of claims, it has only
+    /// those that `need` names.
+    pub(crate) fn taken(&self, need: &Resources) -> Resources {
         let mut taken = self.withheld();
-        taken.add(&self.used());
+        taken.add(&self.used_for(need));
         taken.add(&self.reserved);
         taken.add(&self.held_back);
         taken
@@ -198,7 +211,7 @@ impl Bidder {
 
     /// The disk space that no claim, volume or open bid has reserved, in bytes.
     pub(crate) fn free_disk(&self) -> u64 {
-        self.capacity.free(&self.taken(), DISK_BYTES)
+        self.capacity.free(&self.taken(&Resources::default()), DISK_BYTES)
     }
 
     /// Accounts for a change in the size of one of this machine's volumes.
@@ -208,7 +221,17 @@ impl Bidder {
 
     /// Whether one copy fits in addition to all claims and reservations.
     pub fn has_room(&self, need: &Resources) -> bool {
-        self.capacity.copies(&self.taken(), need, 1) > 0
+        self.capacity.copies(&self.taken(need), need, 1) > 0
+    }
+
+    /// The number of copies that fit beside `taken`, up to `most`. It looks up the ports of claims itself, so that one
+    /// total serves for many needs.
+    pub(crate) fn copies_beside(&self, taken: &Resources, need: &Resources, most: u32) -> u32 {
+        let mut ports = need.0.iter().filter(|(name, amount)| name.starts_with(PORT_PREFIX) && **amount > 0);
+        if ports.any(|(port, _)| self.used_amount(port) > 0) {
+            return 0;
+        }
+        self.capacity.copies(taken, need, most)
     }
 
     /// Responds to a solicitation. A repeated solicitation gets the same bid. `bid` is the ID to use for a new bid.
@@ -235,14 +258,14 @@ impl Bidder {
         // open bids, the hold, and the earmarks of other services.
         let earmarked = self.earmarked(|task| task.app != solicit.app || task.service != solicit.service);
         let mut used = self.withheld();
-        let mut taken = self.taken();
+        let mut taken = self.taken(&solicit.need);
         if self.has_earmark(&solicit.app, &solicit.service) {
             // The old task may have been stopped for this replacement, so memory that is in use must not keep it out.
             let in_use = Resources::of(0, self.memory_in_use());
             used.sub(&in_use);
             taken.sub(&in_use);
         }
-        used.add(&self.used());
+        used.add(&self.used_for(&solicit.need));
         taken.add(&earmarked);
 
         let count = self.capacity.copies(&taken, &solicit.need, most);

@@ -9,6 +9,7 @@
 //! claims and usage totals contain only bound dimensions.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,8 @@ pub const SPARE_MEMORY_BYTES: &str = "spare_memory_bytes";
 pub const DISK_BYTES: &str = "disk_bytes";
 /// The prefix of host port dimensions. Every machine implicitly has one unit of each port.
 pub const PORT_PREFIX: &str = "port:";
+/// The first name that sorts after all port dimensions.
+const AFTER_PORTS: &str = "port;";
 /// In a request: a number of whole GPUs.
 pub const GPUS: &str = "gpu";
 /// In a request: thousandths of any single GPU.
@@ -97,6 +100,17 @@ impl Resources {
         };
     }
 
+    /// This total without the ports that `need` does not name. A machine's total can have a port for each of its
+    /// tasks, and those ports do not decide whether `need` fits. The cost does not depend on their number.
+    #[doc(hidden)]
+    pub fn relevant_to(&self, need: &Resources) -> Resources {
+        let before = self.0.range::<str, _>((Bound::Unbounded, Bound::Excluded(PORT_PREFIX)));
+        let ports = need.0.keys().filter(|name| name.starts_with(PORT_PREFIX));
+        let ports = ports.filter_map(|name| self.0.get_key_value(name));
+        let after = self.0.range::<str, _>((Bound::Included(AFTER_PORTS), Bound::Unbounded));
+        Self(before.chain(ports).chain(after).map(|(name, amount)| (name.clone(), *amount)).collect())
+    }
+
     /// The minimum of each dimension.
     pub fn least(&self, other: &Resources) -> Resources {
         let both = self.0.iter().filter_map(|(name, amount)| Some((name.clone(), *amount.min(other.0.get(name)?))));
@@ -152,7 +166,7 @@ impl Resources {
 
     /// The GPUs in this capacity, by name, with the thousandths that `used` leaves free.
     pub fn gpus<'a>(&'a self, used: &'a Resources) -> impl Iterator<Item = (&'a str, u64)> {
-        let listed = self.0.range::<str, _>((std::ops::Bound::Included(GPU_PREFIX), std::ops::Bound::Unbounded));
+        let listed = self.0.range::<str, _>((Bound::Included(GPU_PREFIX), Bound::Unbounded));
         let own = listed.take_while(|(name, _)| name.starts_with(GPU_PREFIX)).take(GPUS_MAX);
         own.map(|(name, all)| (name.as_str(), (*all).min(GPU_WHOLE).saturating_sub(used.get(name))))
     }
@@ -198,6 +212,14 @@ mod tests {
         assert_eq!(capacity.lacks(&used, &ask(GPU_SHARE, 1000)), None);
         assert_eq!(Resources::of(1, 1).lacks(&used, &ask(GPU_SHARE, 1)), Some(GPU_SHARE.into()));
         assert!(capacity.has_gpus() && used.has_gpus() && !ask(GPUS, 1).has_gpus());
+    }
+
+    #[test]
+    fn only_the_ports_that_a_need_names_are_relevant_to_it() {
+        let ones = |names: &[&str]| Resources(names.iter().map(|name| (name.to_string(), 1)).collect());
+        let total = ones(&[CPU_MILLIS, "port", "port:80", "port:81", "port:9999", "ports", SPARE_CPU_MILLIS]);
+        let relevant = total.relevant_to(&ones(&["port:81", "port:82"]));
+        assert_eq!(relevant, ones(&[CPU_MILLIS, "port", "port:81", "ports", SPARE_CPU_MILLIS]));
     }
 
     #[test]

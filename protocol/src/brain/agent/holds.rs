@@ -56,7 +56,7 @@ impl Agent {
         let mut kept = without_ports(&self.kept_for_arrivals(env, app, service));
         let mut taken = None;
         for room in env.rooms_kept_here() {
-            let taken = taken.get_or_insert_with(|| self.bidder.used().into_owned());
+            let taken = taken.get_or_insert_with(|| self.bidder.used_for(&Resources::default()));
             if self.bidder.capacity.copies(taken, &without_ports(&room.claim.need), 1) == 0 {
                 continue;
             }
@@ -75,7 +75,8 @@ impl Agent {
         }
         let held = self.withheld_from(env, &solicit.app, &solicit.service, solicit.rank);
         let Some(held) = held.filter(|_| !self.is_prepared(solicit)) else { return true };
-        let (capacity, mut used) = (&self.bidder.capacity, self.bidder.used().into_owned());
+        let capacity = &self.bidder.capacity;
+        let mut used = self.bidder.used_for(&solicit.need);
         let fits = capacity.copies(&used, &solicit.need, 1) > 0;
         used.add(&held);
         if fits && capacity.copies(&used, &solicit.need, 1) == 0 {

@@ -16,7 +16,7 @@ use crate::ledger::index::Queued;
 use crate::market::bidder::BidResponse;
 use crate::membership::State;
 use crate::model::rank::Rank;
-use crate::model::{Machine, Mode, ServiceRef, ServiceSpec};
+use crate::model::{Machine, Mode, Resources, ServiceRef, ServiceSpec};
 use crate::wire::Message;
 use crate::wire::market::{Offer, Solicit};
 
@@ -72,10 +72,20 @@ impl Agent {
         if env.cx.has(InjectedBug::JumpTheQueue) {
             waits.reverse();
         }
+        if waits.is_empty() {
+            return None;
+        }
+
+        // On a full machine nothing fits, so add up what is taken again only after an offer may have changed it.
+        let mut taken = self.bidder.taken(&Resources::default());
         let mut offers = 0;
         for entry in waits {
-            if offers < OFFERS_MAX && !self.offered.contains_key(&(entry.1.clone(), entry.2.clone())) {
+            let (_, app, service, _) = &entry;
+            let spec = env.state.desired_service(app, service);
+            let fits = spec.is_some_and(|spec| self.bidder.copies_beside(&taken, &spec.need(), 1) > 0);
+            if fits && offers < OFFERS_MAX && !self.offered.contains_key(&(app.clone(), service.clone())) {
                 offers += usize::from(self.make_offer(env, entry, u32::MAX));
+                taken = self.bidder.taken(&Resources::default());
             }
         }
         None
@@ -179,7 +189,7 @@ mod tests {
     use crate::effect::Effect;
     use crate::ledger::Edit;
     use crate::ledger::index::{Pending, Stewardship};
-    use crate::model::{AppSpec, Resources};
+    use crate::model::AppSpec;
 
     /// A stewardship record with services that have been pending since `since`.
     fn waits(services: impl Iterator<Item = String>, since: u64) -> Stewardship {

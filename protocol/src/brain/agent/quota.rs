@@ -146,7 +146,7 @@ impl Agent {
         let hosts = || vec![bidder.host(me, env.state.index().claims_of(&me).map(Arc::as_ref), solicit, most)];
         let steps = rules::plan_preemption(env, &request, hosts, preference);
         if steps.is_empty() {
-            let lacks = bidder.capacity.lacks(&bidder.unavailable(), &solicit.need);
+            let lacks = bidder.capacity.lacks(&bidder.unavailable(&solicit.need), &solicit.need);
             return Err(lacks.map_or(DeclineReason::Queued, DeclineReason::Full));
         }
         let reservation = Bidder::reservation_for(env.cx.now(), steward, solicit, &steps);

@@ -48,8 +48,8 @@ impl Agent {
         if before.is_some_and(|solicit| !solicit.victims.is_empty() || self.is_prepared(solicit)) {
             return None;
         }
-        let taken = self.bidder.unavailable();
-        let wanted = before.map(|solicit| self.bidder.capacity.copies(&taken, &solicit.need, solicit.count));
+        let taken = self.bidder.unavailable(&Resources::default());
+        let wanted = before.map(|solicit| self.bidder.copies_beside(&taken, &solicit.need, solicit.count));
         if wanted == Some(0) {
             // The solicitation takes no free capacity.
             return None;
@@ -171,7 +171,7 @@ impl Agent {
         let (_, app, service, _) = entry;
         let (account, amounts) = (shares.account(&app.namespace), quota_amounts(&pending.need));
         let limit = Headroom::under(&account.quota.limit, &account.held).copies(&amounts);
-        let mut count = self.bidder.capacity.copies(taken, &pending.need, pending.count.min(limit));
+        let mut count = self.bidder.copies_beside(taken, &pending.need, pending.count.min(limit));
         if let Some(mut held) = self.withheld_from(env, app, service, pending.rank) {
             held.add(taken);
             count = self.bidder.capacity.copies(&held, &pending.need, count);

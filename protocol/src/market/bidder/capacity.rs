@@ -184,7 +184,7 @@ impl Bidder {
         if reservation.victims.is_empty() {
             return true;
         }
-        let mut taken = self.taken();
+        let mut taken = self.taken(&reservation.need);
         taken.sub(&reservation.held);
         let live = |id: &&ClaimId| self.claims.get(id).is_some_and(|mine| mine.claim.state < ClaimState::Stopping);
         reservation.victims.iter().take(slots).enumerate().all(|(copy, victims)| {
@@ -200,7 +200,7 @@ impl Bidder {
     /// thousandths.
     fn score(&self, need: &Resources) -> i64 {
         let mut used = self.withheld();
-        used.add(&self.used());
+        used.add(&self.used_for(&self.capacity));
         let share = |name: &String| {
             let capacity = self.capacity.get(name).max(1);
             // Use the measured load too: tasks can exceed their reservations, and not every process is a task.

@@ -117,7 +117,7 @@ impl Bidder {
         others: &[&Claim],
     ) -> Result<Resources, DeclineReason> {
         let mut solicit = Solicit { count: 1, ..solicit.clone() };
-        let mut taken = self.taken();
+        let mut taken = self.taken(&solicit.need);
         taken.add(&self.earmarked(|_| true));
         for other in others {
             // The replacement of that claim keeps the part that it inherits.

@@ -31,7 +31,7 @@ impl LocalHold {
 impl Bidder {
     /// The resources that the hold keeps from other tasks.
     pub(crate) fn held(&self) -> Option<Resources> {
-        self.hold.as_ref().map(|hold| set_aside(&self.capacity, &self.used(), &hold.need, hold.copies))
+        self.hold.as_ref().map(|hold| set_aside(&self.capacity, &self.used_for(&hold.need), &hold.need, hold.copies))
     }
 
     /// Reduces the hold by the tasks that this machine has accepted for it, so that they do not count twice.

@@ -161,15 +161,20 @@ impl Bidder {
         let is_exhausted = available_bytes.is_some_and(|bytes| bytes + totals.spare_bytes < floor);
         match if is_exhausted { capacity } else { excess + excess.min(floor) } {
             0 => 0,
-            bytes => bytes.min(self.capacity.free(&self.used(), MEMORY_BYTES)),
+            bytes => bytes.min(self.unreserved_memory()),
         }
+    }
+
+    /// The memory that no claim reserves, in bytes.
+    fn unreserved_memory(&self) -> u64 {
+        self.capacity.get(MEMORY_BYTES).saturating_sub(self.used_amount(MEMORY_BYTES))
     }
 
     /// The capacity that no claim reserves, and that bids must leave because it is in use.
     pub(crate) fn withheld(&self) -> Resources {
-        let (totals, used) = (&self.measured.totals, self.used());
-        let cpu = used.get(CPU_MILLIS).saturating_sub(totals.reserved_millis).saturating_add(totals.cpu_millis);
-        let unmeasured = used.get(MEMORY_BYTES).saturating_sub(totals.reserved_bytes);
+        let totals = &self.measured.totals;
+        let cpu = self.used_amount(CPU_MILLIS).saturating_sub(totals.reserved_millis).saturating_add(totals.cpu_millis);
+        let unmeasured = self.used_amount(MEMORY_BYTES).saturating_sub(totals.reserved_bytes);
         let memory =
             unmeasured.saturating_add(totals.peak_bytes + totals.spare_excess_bytes + self.measured.host_bytes);
         let all = [(SPARE_CPU_MILLIS, cpu), (SPARE_MEMORY_BYTES, memory), (MEMORY_BYTES, self.memory_in_use())];
@@ -180,14 +185,14 @@ impl Bidder {
 
     /// The CPU and the memory that are left for further spare tasks.
     pub(crate) fn spare_free(&self) -> Resources {
-        let taken = self.taken();
+        let taken = self.taken(&Resources::default());
         Resources::of(self.capacity.free(&taken, SPARE_CPU_MILLIS), self.capacity.free(&taken, SPARE_MEMORY_BYTES))
     }
 
     /// The reason why `need` does not fit next to `taken`, for [`crate::wire::market::DeclineReason::Full`].
     pub(super) fn shortage(&self, taken: &Resources, need: &Resources) -> String {
         let name = self.capacity.lacks(taken, need).unwrap_or_default();
-        let is_unreserved = || self.capacity.free(&self.used(), MEMORY_BYTES) >= need.get(MEMORY_BYTES);
+        let is_unreserved = || self.unreserved_memory() >= need.get(MEMORY_BYTES);
         if name == MEMORY_BYTES && self.memory_in_use() > 0 && is_unreserved() {
             full::MEMORY_IN_USE.into()
         } else {
@@ -228,7 +233,8 @@ mod tests {
 
     /// The spare CPU, the spare memory and the ordinary memory that are left for bids.
     fn free(bidder: &Bidder) -> [u64; 3] {
-        [SPARE_CPU_MILLIS, SPARE_MEMORY_BYTES, MEMORY_BYTES].map(|name| bidder.capacity.free(&bidder.taken(), name))
+        [SPARE_CPU_MILLIS, SPARE_MEMORY_BYTES, MEMORY_BYTES]
+            .map(|name| bidder.capacity.free(&bidder.taken(&Resources::default()), name))
     }
 
     #[test]

@@ -110,9 +110,10 @@ impl Bidder {
         quota_amounts(&self.earmarked(|task| task.app.namespace == namespace))
     }
 
-    /// The resources that neither claims nor open bids nor earmarks leave to new tasks.
-    pub(crate) fn unavailable(&self) -> Resources {
-        let mut taken = self.taken();
+    /// The resources that neither claims nor open bids nor earmarks leave to new tasks. Of the ports of claims, it
+    /// has only those that `need` names.
+    pub(crate) fn unavailable(&self, need: &Resources) -> Resources {
+        let mut taken = self.taken(need);
         taken.add(&self.earmarked(|_| true));
         taken
     }

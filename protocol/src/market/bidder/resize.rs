@@ -8,7 +8,7 @@ impl Bidder {
     /// Whether a running task can have this much more, beside everything that is claimed, promised or held.
     /// Memory that tasks use beyond their reservations does not count, because a larger reservation adds no use.
     pub(crate) fn has_room_to_grow(&self, growth: &Resources) -> bool {
-        let mut taken = self.unavailable();
+        let mut taken = self.unavailable(growth);
         taken.sub(&self.withheld());
         self.held().iter().for_each(|held| taken.add(held));
         self.capacity.lacks(&taken, growth).is_none()

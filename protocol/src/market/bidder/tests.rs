@@ -39,6 +39,28 @@ fn ask_for(bidder: &mut Bidder, auction: u64, count: u32, need: Resources) -> Bi
     bidder.solicited(Now::default(), STEWARD, &solicit, 150, images, BidId([auction as u8; 16]))
 }
 
+#[test]
+fn the_ports_of_claims_count_only_for_a_need_that_names_them() {
+    let with_port = |port| {
+        let mut need = Resources::of(1, 1);
+        need.set(Resources::port(port), 1);
+        need
+    };
+    let mut bidder = Bidder { capacity: Resources::of(1000, 1000), ..Default::default() };
+    for n in 0..100 {
+        bidder.restore(Claim { id: ClaimId([n; 16]), need: with_port(u16::from(n)), ..Claim::default() }, None);
+    }
+
+    let taken = bidder.taken(&Resources::default());
+    assert!(taken.0.keys().all(|name| !name.starts_with(PORT_PREFIX)), "{taken:?}");
+    for (port, is_free) in [(99, false), (100, true)] {
+        assert_eq!(bidder.has_room(&with_port(port)), is_free);
+        assert_eq!(bidder.copies_beside(&taken, &with_port(port), 9), u32::from(is_free));
+        let response = ask_for(&mut bidder, u64::from(port), 1, with_port(port));
+        assert_eq!(matches!(response, BidResponse::Bid(_)), is_free, "{response:?}");
+    }
+}
+
 /// The second copy would fit into the surplus of the first copy's victim, but it does not wait for that victim to end.
 #[test]
 fn a_copy_relies_only_on_its_own_victims() {
