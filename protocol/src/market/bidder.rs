@@ -6,7 +6,8 @@
 //! The submodule `capacity` checks and reserves resources, `claims` tracks this machine's claims, `earmarks` sets
 //! capacity aside for replacements, `reclaim` reserves what other namespaces hold, and `ports` allocates addresses
 //! and ports. `measured` keeps bids out of the capacity that is in use without a reservation.
-//! `hold` keeps capacity for a starving service. `invariants` checks the accounting in debug builds.
+//! `hold` keeps capacity for a starving service. `namespaces` finds claims by app and by priority.
+//! `invariants` checks the accounting in debug builds.
 
 mod capacity;
 mod claims;
@@ -16,6 +17,7 @@ mod hold;
 #[cfg(debug_assertions)]
 mod invariants;
 mod measured;
+mod namespaces;
 mod ports;
 mod reclaim;
 mod resize;
@@ -136,6 +138,7 @@ pub struct Bidder {
     live: BTreeSet<ClaimId>,
     /// Those among them that have joined the network of another claim.
     guests: BTreeSet<ClaimId>,
+    namespaces: namespaces::Namespaces,
     by_bid: BTreeMap<BidId, Vec<(String, ClaimId)>>,
     /// The total resources of active claims and of volumes, without accounting for preemption.
     used: Resources,

@@ -350,16 +350,17 @@ impl Agent {
             return Vec::new();
         }
 
-        let is_earlier =
-            |of: &AppId| (&of.namespace, &of.name) == (&app.namespace, &app.name) && of.generation < app.generation;
+        let is_earlier = |of: &AppId| of.generation < app.generation;
         let is_gone = |of: &TaskId| of.app == *app && !knows_of(env, app, &of.service);
         let is_obsolete_user = |local: &&LocalClaim| {
             let held = local.spec.iter().flat_map(|spec| spec.volumes.values());
-            !local.claim.state.has_ended()
-                && (is_earlier(&local.claim.task.app) || is_gone(&local.claim.task))
+            (is_earlier(&local.claim.task.app) || is_gone(&local.claim.task))
                 && held.into_iter().any(|id| volumes.values().any(|wanted| wanted == id))
         };
-        self.bidder.claims.values().filter(is_obsolete_user).map(|local| local.claim.id).collect()
+        let users = self.bidder.live_named(&app.namespace, &app.name).filter(is_obsolete_user);
+        let mut users: Vec<ClaimId> = users.map(|local| local.claim.id).collect();
+        users.order_by_key(|id| *id);
+        users
     }
 }
 

@@ -40,9 +40,7 @@ impl Agent {
             self.bidder.claims.get_mut(&id).into_iter().for_each(|mine| mine.once = once);
         }
         for claim in claims {
-            if let Some(mine) = self.bidder.claims.get_mut(&claim.id) {
-                mine.claim.priority = claim.priority;
-            }
+            self.bidder.set_priority(&claim.id, claim.priority);
             self.write_claim(env, &claim, Urgency::Ordinary);
         }
         for (id, spec) in specs {

@@ -71,9 +71,9 @@ impl Agent {
         let is_replacement = |mine: &LocalClaim| {
             // A task that is too small is replaced at its own revision.
             let is_new = mine.claim.revision == award.revision && mine.claim.id != prepare.replaces;
-            !mine.claim.state.has_ended() && is_new && mine.claim.task == task
+            is_new && mine.claim.task == task
         };
-        if self.bidder.claims.values().any(is_replacement) {
+        if self.bidder.live_named(&task.app.namespace, &task.app.name).any(is_replacement) {
             // The request was overtaken by the award.
             return;
         }

@@ -81,12 +81,12 @@ impl Agent {
         let is_global = service.is_some_and(|service| service.mode == Mode::Global);
         let is_rival = |claim: &Claim| {
             let TaskId { app, service, slot } = &claim.task;
-            (&app.namespace, &app.name, service) == (&award.app.namespace, &award.app.name, &award.service)
+            *service == award.service
                 && app.generation >= award.app.generation
                 && (!starts_first || claim.revision == award.revision)
                 && (is_global || award.slots.iter().any(|awarded| awarded.slot == *slot))
         };
-        self.bidder.live().any(|mine| is_rival(&mine.claim))
+        self.bidder.live_named(&award.app.namespace, &award.app.name).any(|mine| is_rival(&mine.claim))
     }
 }
 

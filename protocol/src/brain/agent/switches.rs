@@ -61,7 +61,8 @@ impl Agent {
             let Some(spec) = env.state.desired_service(&task.app, &task.service) else { continue };
             let rival = env.state.desired_service(app, service).filter(|_| app.namespace == task.app.namespace);
             let is_outranked = rival.is_some_and(|rival| rival.priority >= spec.priority.saturating_add(PREEMPTS_BY));
-            if !spec.is_batch() && !is_outranked && self.bidder.live().all(|mine| mine.claim.task != *task) {
+            let mut of_app = self.bidder.live_named(&task.app.namespace, &task.app.name);
+            if !spec.is_batch() && !is_outranked && of_app.all(|mine| mine.claim.task != *task) {
                 kept.add(&spec.need().without_gpus());
             }
         }

@@ -9,7 +9,7 @@ use crate::base::time::Now;
 use crate::model::container::unallowed;
 use crate::model::resources::CPU_MILLIS;
 use crate::model::{Claim, ClaimState, Resources, ServiceRef, Subnet, constraint};
-use crate::placement::preemption::{self, outranks, victims};
+use crate::placement::preemption::{self, victims};
 use crate::placement::score::{Demand, FreeResources, place};
 use crate::wire::market::{DeclineReason, Solicit, full};
 
@@ -67,7 +67,8 @@ impl Bidder {
         let is = |app: &AppId, service: &str| {
             app.namespace == namespace && app.name == other.app && service == other.service
         };
-        let held = self.live().filter(|mine| is(&mine.claim.task.app, &mine.claim.task.service)).count() as u32;
+        let of_app = self.live_named(namespace, &other.app);
+        let held = of_app.filter(|mine| mine.claim.task.service == other.service).count() as u32;
         let reserved = self.reservations.values().filter(|one| is(&one.app, &one.service)).map(|one| one.count);
         held.saturating_add(reserved.sum())
     }
@@ -140,17 +141,18 @@ impl Bidder {
     ) -> Option<Reservation> {
         let spoken_for: BTreeSet<ClaimId> =
             self.reservations.values().flat_map(|one| one.victims.iter().flatten()).copied().collect();
+        let successors = self.successors.iter().filter_map(|id| self.live_claim(id));
         let spoken_for: BTreeSet<ClaimId> =
-            self.live().flat_map(|mine| mine.claim.takes_over.iter().copied()).chain(spoken_for).collect();
+            successors.flat_map(|mine| mine.claim.takes_over.iter().copied()).chain(spoken_for).collect();
         let preemptible = |mine: &&LocalClaim| {
             let claim = &mine.claim;
             // A claim that is still waiting for its own victims has no capacity to release yet.
             let has_room = !self.successors.contains(&claim.id) && !spoken_for.contains(&claim.id);
-            let is_lower = outranks(&solicit.app.namespace, solicit.priority, claim);
             let is_exempt = mine.once || self.protected.contains(&claim.id);
-            claim.state < ClaimState::Stopping && !is_exempt && is_lower && has_room
+            claim.state < ClaimState::Stopping && !is_exempt && has_room
         };
-        let mut preemptible: Vec<&Claim> = self.live().filter(preemptible).map(|mine| &mine.claim).collect();
+        let outranked = self.outranked(&solicit.app.namespace, solicit.priority);
+        let mut preemptible: Vec<&Claim> = outranked.filter(preemptible).map(|mine| &mine.claim).collect();
         let mut whole: Option<Reservation> = None;
         let mut left = taken.clone();
         let mut ended: Vec<&Claim> = Vec::new();

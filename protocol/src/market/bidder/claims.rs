@@ -109,6 +109,7 @@ impl Bidder {
 
     fn allocate(&mut self, claim: &Claim) {
         self.live.insert(claim.id);
+        self.namespaces.insert(claim);
         self.guests.extend(claim.network_of.map(|_| claim.id));
         self.used.add(&claim.need);
         self.addresses.extend(claim.address);
@@ -125,6 +126,7 @@ impl Bidder {
         self.guests.remove(claim);
         self.measured.remove(claim);
         if let Some(mine) = self.claims.get_mut(claim) {
+            self.namespaces.remove(&mine.claim);
             self.used.sub(&mine.claim.need);
             if let Some(address) = &mine.claim.address {
                 self.addresses.remove(address);
@@ -166,14 +168,19 @@ impl Bidder {
         waited && self.may_start(claim)
     }
 
+    /// A claim, unless it has ended.
+    pub(crate) fn live_claim(&self, id: &ClaimId) -> Option<&LocalClaim> {
+        self.claims.get(id).filter(|mine| !mine.claim.state.has_ended())
+    }
+
     /// The claims that have not ended.
     pub(crate) fn live(&self) -> impl Iterator<Item = &LocalClaim> {
-        self.live.iter().filter_map(|id| self.claims.get(id)).filter(|mine| !mine.claim.state.has_ended())
+        self.live.iter().filter_map(|id| self.live_claim(id))
     }
 
     /// The live claims that have joined the network of another claim.
     pub(crate) fn guests(&self) -> impl Iterator<Item = &LocalClaim> {
-        self.guests.iter().filter_map(|id| self.claims.get(id)).filter(|mine| !mine.claim.state.has_ended())
+        self.guests.iter().filter_map(|id| self.live_claim(id))
     }
 
     /// The claims that have a maximum run time.

@@ -7,7 +7,6 @@ use super::{Bidder, Images, LocalClaim};
 use crate::base::ids::{AppId, ClaimId, PeerId, TaskId};
 use crate::base::time::Now;
 use crate::model::{Claim, ClaimState, Resources};
-use crate::placement::preemption::outranks;
 use crate::wire::market::{DeclineReason, Solicit, full};
 
 /// Maximum number of other services' claims whose resources one replacement may use.
@@ -103,7 +102,7 @@ impl Bidder {
     }
 
     fn active(&self, id: &ClaimId) -> Option<&Claim> {
-        self.claims.get(id).map(|mine| &mine.claim).filter(|claim| !claim.state.has_ended())
+        self.live_claim(id).map(|mine| &mine.claim)
     }
 
     /// The resources that one copy would get, if its service's claim `without` and the claims `others` had ended.
@@ -149,9 +148,9 @@ impl Bidder {
                 && !mine.once
                 && !is_own
                 && others.iter().all(|other| other.id != mine.claim.id)
-                && outranks(&solicit.app.namespace, solicit.priority, &mine.claim)
         };
-        self.claims.values().filter(is_victim).for_each(|victim| taken.sub(&victim.claim.need));
+        let outranked = self.outranked(&solicit.app.namespace, solicit.priority);
+        outranked.filter(is_victim).for_each(|victim| taken.sub(&victim.claim.need));
         bind(&taken).ok_or_else(|| DeclineReason::Full(self.shortage(&taken, &solicit.need)))
     }
 }
