@@ -28,8 +28,8 @@ pub(super) struct Dirty {
     volumes: bool,
     /// Secrets or their keys have changed.
     secrets: bool,
-    /// App specs have changed, and the agent must compare its claims with them.
-    specs: bool,
+    /// Apps whose specs have changed. The agent must compare their claims with them.
+    specs: BTreeSet<AppId>,
     /// Machines, images or volumes changed, so the steward's pending tasks may fit now.
     capacity: bool,
     /// The peers that need persistent connections, or their addresses, may have changed.
@@ -49,7 +49,7 @@ impl Dirty {
             subnets: false,
             volumes: false,
             secrets: false,
-            specs: false,
+            specs: BTreeSet::new(),
             capacity: false,
             links: false,
             admissions: true,
@@ -85,7 +85,9 @@ impl Dirty {
                 (self.machines_changed, self.capacity) = (true, true);
             }
             Applied::Document { app, concerns_claims: specs, .. } | Applied::Journal { app, has_new_spec: specs } => {
-                self.specs |= specs;
+                if *specs {
+                    self.mark_spec(app.clone());
+                }
                 self.mark_app(app.clone());
             }
             Applied::Evicted { runs } => runs.iter().for_each(|app| self.mark_app(app.clone())),
@@ -204,11 +206,11 @@ impl Dirty {
         take(&mut self.secrets)
     }
 
-    pub(super) fn mark_specs(&mut self) {
-        self.specs = true;
+    pub(super) fn mark_spec(&mut self, app: AppId) {
+        self.specs.insert(app);
     }
 
-    pub(super) fn take_specs(&mut self) -> bool {
+    pub(super) fn take_specs(&mut self) -> BTreeSet<AppId> {
         take(&mut self.specs)
     }
 

@@ -152,6 +152,10 @@ pub struct Bidder {
     pub(crate) protected: BTreeSet<ClaimId>,
     /// The active claims that have a maximum run time.
     timed: BTreeSet<ClaimId>,
+    /// The active claims that mount a file system.
+    mounting: BTreeSet<ClaimId>,
+    /// The active claims that are new, or have a new spec, since the agent last compared claims with their services.
+    pub(crate) unreviewed: BTreeSet<ClaimId>,
     reservations: BTreeMap<BidId, Reservation>,
     earmarks: BTreeMap<TaskId, earmarks::Earmark>,
     /// The capacity that this machine keeps for a starving service.

@@ -25,7 +25,7 @@ impl Agent {
     /// Stops the tasks whose file server is stopped or removed. They start again when it is back.
     pub(super) fn leave_lost_servers(&mut self, env: &mut Env) {
         let mut stops = Vec::new();
-        for mine in self.bidder.live() {
+        for mine in self.bidder.mounting() {
             let lost = mine.spec.as_ref().and_then(|spec| file_servers::lost_server(env, spec));
             let Some((app, service)) = lost else { continue };
             let document = env.state.documents().get(&mine.claim.task.app);

@@ -16,14 +16,21 @@ use crate::model::{Claim, ClaimState, OnLost, ServiceSpec, TaskSpec};
 impl Agent {
     /// Updates running claims when a service's priority, isolation timeout, drain period or retry policy changes.
     pub(super) fn follow_apps(&mut self, env: &mut Env) {
-        if !env.dirty.take_specs() {
+        let apps = env.dirty.take_specs();
+        if apps.is_empty() {
             return;
         }
         self.leave_lost_servers(env);
         self.permits.review_by(env.cx.now().ms);
+
+        // An award may be older than its app's last change, so each new claim is compared once too.
+        let mut ids = std::mem::take(&mut self.bidder.unreviewed);
+        ids.extend(apps.iter().flat_map(|app| self.bidder.live_of(app)).map(|local| local.claim.id));
+        self.resizes.candidates.extend(&ids);
         self.resizes.due_ms = Some(env.cx.now().ms);
+
         let (mut claims, mut specs, mut once) = (Vec::new(), Vec::new(), Vec::new());
-        for LocalClaim { claim, spec, .. } in self.bidder.live() {
+        for LocalClaim { claim, spec, .. } in ids.iter().filter_map(|id| self.bidder.live_claim(id)) {
             let Some(service) = service_run_by(env, claim) else { continue };
             once.push((claim.id, service.on_lost == OnLost::Retry(0)));
             if claim.priority != service.priority {
@@ -91,5 +98,27 @@ mod tests {
             };
             assert_eq!((claim.priority, spec.stop_when_isolated_ms, spec.drain_ms), expected);
         }
+    }
+
+    #[test]
+    fn a_claim_follows_every_change_of_its_app_and_one_that_preceded_it() {
+        let mut brain = founder();
+        let id = ClaimId([1; 16]);
+        let service = |priority| ServiceSpec { priority, ..ServiceSpec::default() };
+        let deploy = |brain: &mut crate::brain::Brain, name: &str, priority: u8| {
+            let services = [("web".to_string(), service(priority.into()))].into();
+            let edit = Edit::Spec(AppSpec { services, single_run: false });
+            edits::edit(&mut brain.env, &app(name), &edit, "test", ChangeId([priority; 16]), Urgency::Now);
+            brain.agent.tick(&mut brain.env);
+            brain.agent.claim(&id).map(|claim| claim.priority)
+        };
+
+        assert_eq!(deploy(&mut brain, "shop", 10), None);
+        let task = TaskId { app: app("shop"), service: "web".into(), slot: "1".into() };
+        let claim = Claim { id, task, revision: service(0).revision(), state: ClaimState::Running, ..Claim::default() };
+        brain.agent.bidder.restore(claim, Some(TaskSpec::default()));
+
+        assert_eq!(deploy(&mut brain, "blog", 20), Some(10));
+        assert_eq!(deploy(&mut brain, "shop", 30), Some(30));
     }
 }

@@ -198,6 +198,7 @@ impl Agent {
             let (grace_ms, drain_ms) = (spec.grace_ms.min(most_ms), spec.drain_ms.min(DRAIN_MS));
             *spec = Arc::new(TaskSpec { grace_ms, drain_ms, ..TaskSpec::clone(spec) });
             env.cx.write_local(Local { key: spec_key(&id), value: Some(encode(&**spec)) }, Urgency::Ordinary);
+            self.bidder.unreviewed.insert(id);
         }
         self.awaited.insert(id);
         match self.draining.get_mut(&id) {

@@ -40,6 +40,8 @@ type Allowed = Option<BTreeSet<(ClaimId, &'static str)>>;
 pub(super) struct Resizes {
     /// The monotonic time of the next comparison, in ms.
     pub due_ms: Option<u64>,
+    /// The live claims that the next comparison reads. No other claim is sized automatically or lacks its size.
+    pub candidates: BTreeSet<ClaimId>,
     /// Whether the executor has been told the sizes since this peer started. An earlier run may have stopped first.
     has_repeated: bool,
 }
@@ -47,7 +49,9 @@ pub(super) struct Resizes {
 impl Agent {
     /// Schedules the resize of a task that has just started, if its service's size changed after the auction began.
     pub(super) fn check_size(&mut self, env: &Env, claim: &Claim) {
-        if resizable(env, claim).is_some_and(|service| !has_size(claim, service)) {
+        let Some(service) = resizable(env, claim) else { return };
+        self.resizes.candidates.insert(claim.id);
+        if !has_size(claim, service) {
             self.resizes.due_ms = Some(env.cx.now().ms);
         }
     }
@@ -74,13 +78,17 @@ impl Agent {
             return;
         }
         let repeats = !std::mem::replace(&mut self.resizes.has_repeated, true);
-        let is_concerned = |claim: &&Claim| {
+        if repeats {
+            self.resizes.candidates.extend(self.bidder.live().map(|mine| mine.claim.id));
+        }
+
+        let is_concerned = |claim: &Claim| {
             resizable(env, claim).is_some_and(|service| service.auto_resources().is_some() || !has_size(claim, service))
         };
-        let ids: Vec<ClaimId> =
-            self.bidder.live().map(|mine| &mine.claim).filter(is_concerned).map(|one| one.id).collect();
+        self.resizes.candidates.retain(|id| self.bidder.live_claim(id).is_some_and(|mine| is_concerned(&mine.claim)));
+
         let mut allowed = BTreeMap::new();
-        for id in ids {
+        for id in self.resizes.candidates.clone() {
             if !self.resize(env, id, repeats, &mut allowed) {
                 self.resizes.due_ms = Some(now + RETRY_MS);
             }

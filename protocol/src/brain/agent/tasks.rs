@@ -165,6 +165,7 @@ impl Agent {
         let freed = self.bidder.ended(&claim.id);
         self.order.held.remove(&claim.id);
         self.awaited.remove(&claim.id);
+        self.resizes.candidates.remove(&claim.id);
         if claim.state == ClaimState::Preempted && claim.need.is_spare() {
             self.evictions.count += 1;
         }

@@ -69,7 +69,7 @@ impl Env {
     /// Updates what is derived from a framework's table, after this peer has changed the table.
     pub(in crate::brain) fn table_changed(&mut self, app: &AppId) {
         if self.state.derive_document(app) {
-            self.dirty.mark_specs();
+            self.dirty.mark_spec(app.clone());
         }
         self.dirty.mark_app(app.clone());
     }

@@ -67,9 +67,7 @@ impl Bidder {
             of_bid.push((claim.task.slot.clone(), claim.id));
             self.allocate(&claim);
             let id = claim.id;
-            if spec.deadline_ms.is_some() {
-                self.timed.insert(id);
-            }
+            self.index_spec(id, &spec);
             let spec = Some(Arc::new(spec));
             self.claims.insert(id, LocalClaim { hold_until_ms, once, ..LocalClaim::new(claim, spec) });
             if hold_until_ms.is_some() {
@@ -86,8 +84,8 @@ impl Bidder {
     pub fn restore(&mut self, claim: Claim, spec: Option<TaskSpec>) {
         if !claim.state.has_ended() {
             self.allocate(&claim);
-            if spec.as_ref().is_some_and(|spec| spec.deadline_ms.is_some()) {
-                self.timed.insert(claim.id);
+            if let Some(spec) = &spec {
+                self.index_spec(claim.id, spec);
             }
         }
         self.by_bid.entry(claim.bid).or_default().push((claim.task.slot.clone(), claim.id));
@@ -101,15 +99,24 @@ impl Bidder {
     /// Sets the spec of a live claim that was restored without one.
     pub(crate) fn set_spec(&mut self, id: &ClaimId, spec: Arc<TaskSpec>) {
         let Some(mine) = self.claims.get_mut(id) else { return };
+        mine.spec = Some(spec.clone());
+        self.index_spec(*id, &spec);
+        self.unreviewed.insert(*id);
+    }
+
+    fn index_spec(&mut self, id: ClaimId, spec: &TaskSpec) {
         if spec.deadline_ms.is_some() {
-            self.timed.insert(*id);
+            self.timed.insert(id);
         }
-        mine.spec = Some(spec);
+        if !spec.container.mounts.filesystems.is_empty() {
+            self.mounting.insert(id);
+        }
     }
 
     fn allocate(&mut self, claim: &Claim) {
         self.live.insert(claim.id);
         self.namespaces.insert(claim);
+        self.unreviewed.insert(claim.id);
         self.guests.extend(claim.network_of.map(|_| claim.id));
         self.used.add(&claim.need);
         self.addresses.extend(claim.address);
@@ -122,6 +129,8 @@ impl Bidder {
     pub fn ended(&mut self, claim: &ClaimId) -> Vec<ClaimId> {
         self.holds.remove(claim);
         self.timed.remove(claim);
+        self.mounting.remove(claim);
+        self.unreviewed.remove(claim);
         self.live.remove(claim);
         self.guests.remove(claim);
         self.measured.remove(claim);
@@ -181,6 +190,11 @@ impl Bidder {
     /// The live claims that have joined the network of another claim.
     pub(crate) fn guests(&self) -> impl Iterator<Item = &LocalClaim> {
         self.guests.iter().filter_map(|id| self.live_claim(id))
+    }
+
+    /// The live claims that mount a file system.
+    pub(crate) fn mounting(&self) -> impl Iterator<Item = &LocalClaim> {
+        self.mounting.iter().filter_map(|id| self.live_claim(id))
     }
 
     /// The claims that have a maximum run time.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Bidder, LocalClaim};
-use crate::base::ids::ClaimId;
+use crate::base::ids::{AppId, ClaimId};
 use crate::model::Claim;
 use crate::placement::preemption::is_preemptible;
 
@@ -53,6 +53,14 @@ impl Bidder {
         claims.filter_map(|(_, id)| self.live_claim(id))
     }
 
+    /// The live claims of one generation of an app.
+    pub(crate) fn live_of(&self, app: &AppId) -> impl Iterator<Item = &LocalClaim> {
+        let first = (app.generation, ClaimId([0; 16]));
+        let last = (app.generation, ClaimId([u8::MAX; 16]));
+        let claims = self.namespaces.named(&app.namespace, &app.name).map(|claims| claims.range(first..=last));
+        claims.into_iter().flatten().filter_map(|(_, id)| self.live_claim(id))
+    }
+
     /// The live claims that work of this namespace and priority outranks, lowest priority first.
     pub(super) fn outranked(&self, namespace: &str, priority: i32) -> impl Iterator<Item = &LocalClaim> {
         let claims = self.namespaces.0.get(namespace).into_iter().flat_map(|namespace| &namespace.by_priority);
@@ -76,7 +84,7 @@ impl Bidder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::{AppId, TaskId};
+    use crate::base::ids::TaskId;
     use crate::model::ClaimState;
 
     fn numbers<'a>(claims: impl Iterator<Item = &'a LocalClaim>) -> Vec<u8> {
