@@ -31,6 +31,7 @@ mod machine_pools;
 pub mod namespaces;
 #[doc(hidden)]
 pub mod places;
+mod priorities;
 mod proxies;
 mod queues;
 pub mod secrets;
@@ -338,6 +339,7 @@ pub struct LedgerIndex {
     pub changes: Table<AppId, Arc<BTreeSet<(PeerId, RecordKey)>>>,
     only_changes: Table<AppId, Arc<(PeerId, RecordKey)>>,
     workload: workload::Workload,
+    priorities: priorities::Priorities,
     site_counts: sites::SiteCounts,
     #[doc(hidden)]
     pub tallies: tallies::Tallies,
@@ -500,6 +502,7 @@ impl LedgerIndex {
     ) -> Option<AppId> {
         let before = self.tasks.get(&owner).and_then(|tasks| tasks.get(&id)).cloned();
         self.account(owner, id, before.as_deref(), claim.as_ref(), shared);
+        self.priorities.update(before.as_deref(), claim.as_deref());
         if let Some(before) = &before {
             self.remove(owner, before);
             #[cfg(debug_assertions)]

@@ -272,7 +272,7 @@ fn find_candidates(env: &Env, request: &PlacementRequest<'_>, range: SearchRange
         let used = index.used(&peer);
         let mut used_or_held = holds.withheld(env, &peer, used, (app, name, service), Some(rank));
         if let Some(held) = &mut used_or_held {
-            held.add(used);
+            held.add(&used.relevant_to(need));
         }
 
         let report = index.vitals.get(&peer);
@@ -312,11 +312,15 @@ fn describe_blocker(reason: FilterReason, service: &ServiceSpec) -> Option<Strin
 fn preemption_candidates(env: &mut Env, request: &PlacementRequest<'_>, candidates: &[Candidate]) -> Vec<PeerId> {
     let PlacementRequest { app, service, need, .. } = *request;
     let index = env.state.index();
+    // Most work that waits outranks nothing, and then no claim has to be read.
+    let has_outranked = index.has_outranked(&app.namespace, service.priority);
     let fits_after_preemption = |peer: &PeerId| {
-        let mut used = index.used(peer).clone();
-        for claim in index.claims_of(peer) {
-            if !claim.state.has_ended() && outranks(&app.namespace, service.priority, claim) {
-                used.sub(&claim.need);
+        let mut used = index.used(peer).relevant_to(need);
+        if has_outranked {
+            for claim in index.claims_of(peer) {
+                if !claim.state.has_ended() && outranks(&app.namespace, service.priority, claim) {
+                    used.sub(&claim.need);
+                }
             }
         }
         index.machines.get(peer).is_some_and(|machine| machine.capacity.copies(&used, need, 1) > 0)
