@@ -29,10 +29,13 @@ pub enum Slot {
     Watcher,
     /// A call that waits for a lock or observes an election. It reads its queue after every change.
     Waiter,
+    /// A renewal that runs beside another one of its keep-alive stream. It also takes a [`Slot::Request`].
+    Renewal,
 }
 
 impl Slot {
-    const ALL: [Slot; 5] = [Slot::Connection, Slot::Forwarded, Slot::Request, Slot::Watcher, Slot::Waiter];
+    const ALL: [Slot; 6] =
+        [Slot::Connection, Slot::Forwarded, Slot::Request, Slot::Watcher, Slot::Waiter, Slot::Renewal];
 
     /// The limits for `default`, for each other namespace, and for all other namespaces together.
     const fn limits(self) -> (usize, usize, usize) {
@@ -42,6 +45,8 @@ impl Slot {
             Slot::Request => (8_192, 1_024, 6_144),
             Slot::Watcher => (131_072, 8_192, 262_144),
             Slot::Waiter => (16_384, 512, 16_384),
+            // A burst of renewals must leave room for other requests.
+            Slot::Renewal => (1_024, 512, 1_024),
         }
     }
 

@@ -34,8 +34,9 @@ use crate::peer::context::Context;
 // Each connection that a non-voter forwards takes one of the mesh's streams to a voter.
 const _: () = assert!(Slot::Forwarded.total_max() == FORWARDED_LOCK_STREAMS_MAX);
 
-/// Maximum number of messages queued for one peer. Excess messages are dropped and later resent.
-const QUEUE_MAX: usize = 512;
+/// Maximum number of messages queued for one peer. Excess messages are dropped and later resent. Each renewal that
+/// a follower forwards is a message, and a burst of them must not displace Raft's.
+const QUEUE_MAX: usize = 512 + Slot::Renewal.total_max();
 /// Maximum size of a message: a snapshot of a full store.
 const MESSAGE_BYTES_MAX: usize = rialto_locks::wire::ENVELOPE_BYTES_MAX;
 /// Interval between membership updates to the replica.
