@@ -2,6 +2,9 @@
 //!
 //! Each watcher has a revision cursor and reads later changes from the store's history, so no events are buffered for a
 //! slow watcher. A watcher that falls behind the history is cancelled with a compaction error.
+//!
+//! Clients resume after the last revision that they received, so the events of one revision share a response. Only a
+//! watcher that sets `fragment` gets a large revision in parts, and no other response comes between them.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -9,6 +12,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt, stream};
+use prost::Message;
 use rialto_locks::kv::Span;
 use rialto_locks::store::Change;
 use rialto_locks::{RequestError, Store};
@@ -22,13 +26,19 @@ use super::messages::*;
 use super::{ResponseStream, header, stopped, to_status};
 use crate::{Group, Permit, Slot};
 
-/// The maximum number of changes per response.
+/// The number of changes after which a read of the history ends with the current revision.
 const CHANGES_MAX: usize = 256;
+/// The maximum size of a response's events, unless they cannot be split. Most gRPC clients accept 4 MiB.
+const BATCH_BYTES_MAX: usize = 3 << 19;
+/// The most that protobuf adds to an event in a response: a tag and a length.
+const EVENT_FRAMING_BYTES: usize = 5;
 /// The maximum number of watchers per stream. The Go client puts all its watchers on one.
 const WATCHERS_MAX: usize = 65_536;
 const ALL_WATCHERS: RangeInclusive<i64> = i64::MIN..=i64::MAX;
 /// The maximum number of responses that are buffered for a client.
 const RESPONSES_MAX: usize = 64;
+/// Only one response above this size is buffered for a client.
+const SMALL_RESPONSE_BYTES_MAX: usize = 32 << 10;
 /// The interval of progress notifications, for idle watchers that request them.
 const PROGRESS_EVERY: Duration = Duration::from_secs(600);
 /// A stream that requires a leader fails after this long without one. An election takes less.
@@ -44,6 +54,7 @@ struct Watcher {
     wants_deletes: bool,
     wants_previous: bool,
     wants_progress: bool,
+    wants_fragments: bool,
     /// Whether the watcher has had no event in the current progress interval.
     is_idle: bool,
     _permit: Permit,
@@ -194,6 +205,7 @@ impl WatchStream {
             wants_deletes: !create.filters.contains(&1),
             wants_previous: create.prev_kv,
             wants_progress: create.progress_notify,
+            wants_fragments: create.fragment,
             is_idle: true,
             _permit: permit,
         };
@@ -230,7 +242,7 @@ impl WatchStream {
     }
 
     async fn send(&self, answer: WatchResponse) -> Option<()> {
-        self.answers.send(Ok(answer)).await.ok()
+        enqueue(&self.answers, answer).await
     }
 
     /// Notifies the idle watchers that want it, and starts the next progress interval.
@@ -260,13 +272,18 @@ impl WatchStream {
             let last = changes.last().map_or(revision, |change| change.revision);
             let header = header(&self.group, last);
             for (&watch_id, watcher) in self.watchers.range_mut(ids.clone()) {
-                let unseen = changes.iter().filter(|change| change.revision >= watcher.next);
-                let events: Vec<Event> = unseen.filter_map(|change| event(watcher, change)).collect();
+                let unseen = &changes[changes.partition_point(|change| change.revision < watcher.next)..];
+                let mut has_events = false;
+                for Batch { events, revision, fragment } in Batches::new(watcher, unseen, last) {
+                    has_events = true;
+                    let header = header.clone().map(|header| ResponseHeader { revision, ..header });
+                    let answer = WatchResponse { header, watch_id, events, fragment, ..WatchResponse::default() };
+                    enqueue(&self.answers, answer).await?;
+                }
+
                 watcher.next = watcher.next.max(last + 1);
-                if !events.is_empty() {
+                if has_events {
                     watcher.is_idle = false;
-                    let answer = WatchResponse { header: header.clone(), watch_id, events, ..WatchResponse::default() };
-                    self.answers.send(Ok(answer)).await.ok()?;
                 }
             }
         }
@@ -283,6 +300,82 @@ impl WatchStream {
             self.send(answer).await.filter(|()| !self.ends)?;
         }
         Some(())
+    }
+}
+
+/// Buffers a response for the client. Returns `None` if it has disconnected.
+async fn enqueue(answers: &mpsc::Sender<Result<WatchResponse, Status>>, answer: WatchResponse) -> Option<()> {
+    // A large response waits for an empty buffer, so that a client that does not read holds little memory.
+    if answer.encoded_len() > SMALL_RESPONSE_BYTES_MAX {
+        drop(answers.reserve_many(answers.max_capacity()).await.ok()?);
+    }
+    answers.send(Ok(answer)).await.ok()
+}
+
+/// The events of one response.
+struct Batch {
+    events: Vec<Event>,
+    /// The revision up to which the watcher has all events, once it has the remaining fragments too.
+    revision: i64,
+    /// Whether the next batch continues this revision.
+    fragment: bool,
+}
+
+/// Divides a watcher's changes into batches. It copies their values only when a batch is needed.
+struct Batches<'a> {
+    watcher: &'a Watcher,
+    changes: &'a [Change],
+    /// The revision up to which `changes` is complete.
+    last: i64,
+    /// The revision that the previous batch left incomplete.
+    continued: Option<i64>,
+}
+
+impl<'a> Batches<'a> {
+    fn new(watcher: &'a Watcher, changes: &'a [Change], last: i64) -> Self {
+        Self { watcher, changes, last, continued: None }
+    }
+}
+
+impl Iterator for Batches<'_> {
+    type Item = Batch;
+
+    fn next(&mut self) -> Option<Batch> {
+        // A client joins the fragments into one response with one header, so no later revision may join them.
+        let last = self.continued.take().unwrap_or(self.last);
+        let changes = self.changes;
+        let end = changes.partition_point(|change| change.revision <= last);
+
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        // The revision of the newest event, and the number of events before that revision.
+        let mut revision = 0;
+        let mut earlier_events = 0;
+        for (index, change) in changes[..end].iter().enumerate() {
+            let Some(event) = event(self.watcher, change) else { continue };
+            if change.revision != revision {
+                revision = change.revision;
+                earlier_events = events.len();
+            }
+
+            bytes += event.encoded_len() + EVENT_FRAMING_BYTES;
+            let is_full = bytes > BATCH_BYTES_MAX && !events.is_empty();
+            if is_full && earlier_events > 0 {
+                // The whole revision moves to the next batch, where it may fit.
+                events.truncate(earlier_events);
+                self.changes = &changes[changes.partition_point(|change| change.revision < revision)..];
+                return Some(Batch { events, revision: revision - 1, fragment: false });
+            }
+            if is_full && self.watcher.wants_fragments {
+                self.changes = &changes[index..];
+                self.continued = Some(revision);
+                return Some(Batch { events, revision, fragment: true });
+            }
+            events.push(event);
+        }
+
+        self.changes = &changes[end..];
+        (!events.is_empty()).then_some(Batch { events, revision: last, fragment: false })
     }
 }
 
@@ -305,6 +398,9 @@ fn event(watcher: &Watcher, change: &Change) -> Option<Event> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use rialto_locks::kv;
     use tokio::sync::watch::channel;
 
     use super::*;
@@ -325,6 +421,60 @@ mod tests {
         }
     }
 
+    /// Returns the number of events, the revision and the fragment flag of each batch for a watcher of the prefix `a`.
+    /// Each write has a revision, a key and a size in KiB. The history is complete up to revision 9.
+    fn batches(writes: &[(i64, &str, usize)], wants_fragments: bool) -> Vec<(usize, i64, bool)> {
+        let group = Group::stopped(channel(GroupStatus::default()).1);
+        let watcher = Watcher {
+            span: Span { key: "a".into(), end: "b".into() },
+            next: 1,
+            wants_puts: true,
+            wants_deletes: true,
+            wants_previous: false,
+            wants_progress: false,
+            wants_fragments,
+            is_idle: true,
+            _permit: group.reserve(Slot::Watcher).unwrap(),
+        };
+        let changes = writes.iter().map(|&(revision, key, kib)| {
+            let key = kv::KeyValue { key: key.into(), value: vec![0; kib << 10], ..kv::KeyValue::default() };
+            Change { revision, key: Some(Arc::new(key)), previous: None }
+        });
+        let changes: Vec<Change> = changes.collect();
+        Batches::new(&watcher, &changes, 9).map(|batch| (batch.events.len(), batch.revision, batch.fragment)).collect()
+    }
+
+    #[test]
+    fn a_batch_ends_before_the_revision_that_does_not_fit() {
+        let writes = [(2, "a", 600), (3, "other", 1_000), (4, "a1", 600), (4, "a2", 600), (5, "a", 1), (6, "a", 600)];
+        for wants_fragments in [false, true] {
+            assert_eq!(batches(&writes, wants_fragments), [(1, 3, false), (3, 5, false), (1, 9, false)]);
+            assert_eq!(batches(&writes[1..2], wants_fragments), []);
+        }
+    }
+
+    #[test]
+    fn a_large_revision_is_split_only_for_a_watcher_that_wants_fragments() {
+        let writes = [(2, "a", 1), (3, "a1", 1_000), (3, "a2", 2_000), (3, "a3", 1_000), (3, "z", 1_000), (4, "a", 1)];
+        assert_eq!(batches(&writes, false), [(1, 2, false), (3, 3, false), (1, 9, false)]);
+        assert_eq!(batches(&writes, true), [(1, 2, false), (1, 3, true), (1, 3, true), (1, 3, false), (1, 9, false)]);
+    }
+
+    #[test]
+    fn only_one_large_response_is_buffered() {
+        let (answers, mut answered) = mpsc::channel(RESPONSES_MAX);
+        let response = |bytes| {
+            let kv = Some(KeyValue { value: vec![0; bytes], ..KeyValue::default() });
+            WatchResponse { events: vec![Event { kv, ..Event::default() }], ..WatchResponse::default() }
+        };
+        let is_buffered = |bytes| enqueue(&answers, response(bytes)).now_or_never() == Some(Some(()));
+
+        assert!(is_buffered(SMALL_RESPONSE_BYTES_MAX));
+        assert!(!is_buffered(SMALL_RESPONSE_BYTES_MAX));
+        assert!(answered.try_recv().is_ok());
+        assert!(is_buffered(SMALL_RESPONSE_BYTES_MAX) && is_buffered(1));
+    }
+
     #[test]
     fn progress_is_neither_ahead_of_a_watcher_nor_before_its_start() {
         let group = Group::stopped(channel(GroupStatus { revision: 9, ..GroupStatus::default() }).1);
@@ -335,6 +485,7 @@ mod tests {
             wants_deletes: true,
             wants_previous: false,
             wants_progress: true,
+            wants_fragments: false,
             is_idle: true,
             _permit: group.reserve(Slot::Watcher).unwrap(),
         };

@@ -1,9 +1,9 @@
-//! Watch streams: where they start on a lagging member, and how many watchers they carry.
+//! Watch streams: where they start on a lagging member, how many watchers they carry, and how large their responses are.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
 
-use etcd_client::Client;
+use etcd_client::{Client, DeleteOptions, WatchOptions};
 use serde_json::json;
 
 use crate::TestCluster;
@@ -52,5 +52,38 @@ async fn one_stream_carries_many_watchers_and_never_reuses_an_id() {
     for _ in 0..WATCHERS {
         let response = stream.message().await.unwrap().unwrap();
         assert!(response.events().len() == 1 && ids.remove(&response.watch_id()), "{response:?}");
+    }
+}
+
+/// The client rejects a message above 4 MiB.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn missed_changes_and_a_large_revision_fit_in_grpc_messages() {
+    const KEYS: usize = 10;
+    let cluster = TestCluster::new().await;
+    let mut client = Client::connect([cluster.listeners[0].to_string()], None).await.unwrap();
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("key{number}")).collect();
+    for key in &keys {
+        client.put(key.as_str(), vec![0; 512 << 10], None).await.unwrap();
+    }
+
+    let missed = WatchOptions::new().with_prefix().with_start_revision(1);
+    let deletion = WatchOptions::new().with_prefix().with_prev_key().with_fragment();
+    let mut streams = Vec::new();
+    for options in [missed, deletion] {
+        let mut stream = client.watch("key", Some(options)).await.unwrap();
+        assert!(stream.message().await.unwrap().unwrap().created());
+        streams.push(stream);
+    }
+    client.delete("key", Some(DeleteOptions::new().with_prefix())).await.unwrap();
+
+    // The first watcher sees each key twice: its write and its deletion.
+    for (mut stream, count) in streams.into_iter().zip([2 * KEYS, KEYS]) {
+        let mut seen = Vec::new();
+        while seen.len() < count {
+            let response = stream.message().await.unwrap().unwrap();
+            assert!(!response.canceled(), "{}", response.cancel_reason());
+            seen.extend(response.events().iter().map(|event| event.kv().unwrap().key_str().unwrap().to_owned()));
+        }
+        assert!(seen.iter().eq(keys.iter().cycle().take(count)), "{seen:?}");
     }
 }
