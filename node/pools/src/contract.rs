@@ -12,6 +12,9 @@ use serde_json::json;
 
 /// The version of the contract.
 const VERSION: u32 = 1;
+/// The exit code with which a provider says that its `create` has made no machine and never will. It lies outside the
+/// codes of sysexits.h, curl and shells, which a provider might pass on after a timeout.
+pub const EXIT_REFUSED: i32 = 109;
 /// The maximum size of a provider's standard output.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// How much of the end of its standard error is kept, and how much of that an error message shows.

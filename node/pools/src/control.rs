@@ -58,7 +58,7 @@ where
         };
         let ended = first.into_iter().chain(std::iter::from_fn(|| jobs.try_join_next()));
         for ((pool, seed, id), outcome) in ended.flat_map(joined) {
-            if let Outcome::Failed(error) = &outcome {
+            if let Outcome::Failed(error) | Outcome::Refused(error) = &outcome {
                 tracing::warn!(pool, error, "a step of a pool failed");
             }
             if let Some((_, controller)) = controllers.get_mut(&pool).filter(|(own, _)| *own == seed) {

@@ -10,5 +10,5 @@
 mod contract;
 mod control;
 
-pub use contract::{Call, Output, OutputError};
+pub use contract::{Call, EXIT_REFUSED, Output, OutputError};
 pub use control::control;

@@ -56,6 +56,8 @@ pub(crate) struct Watch {
     pub has_worked: bool,
     /// Whether its own call to create the machine succeeded.
     pub is_created: Option<bool>,
+    /// Whether that call is known to have created nothing.
+    pub is_refused: bool,
     /// When the provider last confirmed the deletion.
     deleted_ms: Option<u64>,
     /// When a drain, a removal or a deletion may be requested again.
@@ -172,6 +174,7 @@ impl Controller {
     /// Takes the result of a job.
     pub fn done(&mut self, now_ms: u64, id: u64, outcome: Outcome) {
         let Some((job, began_ms)) = self.running.remove(&id) else { return };
+        let is_refused = matches!(outcome, Outcome::Refused(_));
         let error = match (&job, outcome) {
             (Running::Register, Outcome::Register(stored)) => self.take_register(now_ms, began_ms, stored).err(),
             (Running::List, Outcome::Machines(names)) => {
@@ -179,7 +182,7 @@ impl Controller {
                 self.list_retry = Retry::default();
                 None
             }
-            (_, Outcome::Failed(error)) => Some(error),
+            (_, Outcome::Failed(error) | Outcome::Refused(error)) => Some(error),
             (Running::Register | Running::List, _) => Some("the response has the wrong type".into()),
             _ => None,
         };
@@ -189,7 +192,10 @@ impl Controller {
             (Running::Change, Some(_)) => self.change_ms = now_ms + AGAIN_MS,
             (Running::List | Running::Change, None) => {}
             (Running::Create(name), error) => {
-                self.watches.entry(name).and_modify(|watch| watch.is_created = Some(error.is_none()));
+                if let Some(watch) = self.watches.get_mut(&name) {
+                    watch.is_created = Some(error.is_none());
+                    watch.is_refused = is_refused;
+                }
                 if let Some(error) = error {
                     self.create_retry.fail(now_ms, format!("cannot create a machine: {error}"));
                 }
@@ -227,6 +233,7 @@ impl Controller {
                 idle_ms: None,
                 has_worked: false,
                 is_created: None,
+                is_refused: false,
                 deleted_ms: None,
                 again_ms: 0,
                 retry: Retry::default(),

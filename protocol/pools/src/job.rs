@@ -23,6 +23,7 @@ pub enum Action {
     ///
     /// The provider's task must already run, under its deadline, at a moment before `start_by_ms` on the controller's
     /// clock. Otherwise the driver must fail the job without giving the task its input. It never repeats the call.
+    /// The outcome is [`Outcome::Refused`] if the provider never got the request, or says that it created nothing.
     Create { machine: String, invitation: InvitationId, ttl_ms: u64, start_by_ms: u64 },
     /// Asks the provider for the machines of this cluster and pool. The outcome is [`Outcome::Machines`].
     List,
@@ -47,4 +48,6 @@ pub enum Outcome {
     Machines(Vec<String>),
     /// A message for administrators, which is stored in the ledger.
     Failed(String),
+    /// Like `Failed`, for an [`Action::Create`] that has certainly created nothing and never will.
+    Refused(String),
 }

@@ -17,7 +17,7 @@
 //! # Invariants
 //!
 //! - A slot in the lock group precedes every creation, and is freed only by a list that began when no call could still
-//!   create the machine. No machine name is used twice.
+//!   create the machine, or by the refusal of its only call. No machine name is used twice.
 //! - A member belongs to a pool only through the ID of its invitation, never through a name or a label.
 
 mod controller;

@@ -1,7 +1,8 @@
 //! A pool's register in the lock group. It has a slot for every machine that exists or may come to exist.
 //!
 //! A controller writes a slot before it asks for the machine, and only while there are fewer slots than the maximum.
-//! It frees the slot only after a list that began when no call could create the machine any more. No name is used twice.
+//! It frees the slot only after a list that began when no call could create the machine any more, or after the slot's
+//! only call was refused. No name is used twice.
 
 use std::collections::BTreeMap;
 

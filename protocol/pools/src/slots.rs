@@ -76,6 +76,10 @@ impl Controller {
             Some(PoolBug::ForgetMachines) if state == State::Deleting && member.is_none() => return None,
             _ => {}
         }
+        // No other call is ever made for this name, so there is no list to wait for. A provider may still be wrong.
+        if watch.is_refused && known.is_none() && !self.is_listed(name) {
+            return None;
+        }
         if is_gone && member.is_none() {
             if state == State::Starting && watch.is_created == Some(true) {
                 self.create_retry.fail(now_ms, format!("{name} disappeared before it joined"));

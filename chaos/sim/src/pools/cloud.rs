@@ -42,6 +42,8 @@ struct Instance {
 pub struct Cloud {
     /// The probability that a call fails. Half of the failed calls still take effect, some of them late.
     pub failing: f64,
+    /// The number of further creations that are refused, as at a rate limit.
+    pub refusals: u32,
     /// The probability that a new machine never joins.
     pub duds: f64,
     /// The time that a call takes, and that a new machine then takes to boot, in ms.

@@ -216,7 +216,12 @@ impl Pools {
             }
             Action::Read => (0, Outcome::Register(self.registers.get(pool).cloned())),
             Action::Create { start_by_ms, .. } if world.machines[at].now(world.now_us).ms >= start_by_ms => {
-                failed(0, "it is too late")
+                (0, Outcome::Refused("it is too late".into()))
+            }
+            Action::Create { .. } if self.cloud.refusals > 0 => {
+                self.cloud.refusals -= 1;
+                self.calls += 1;
+                (self.cloud.call_ms, Outcome::Refused("the rate limit is exceeded".into()))
             }
             Action::Create { machine, invitation, ttl_ms, .. } => {
                 world.ask(at, IGNORED, Request::Invite { invitation, secret_hash: SECRET_HASH, uses: 1, ttl_ms });
@@ -253,9 +258,13 @@ impl Pools {
     fn call(&mut self, world: &World, caller: &Caller, effect: Option<Step>, success: Outcome) -> (u64, Outcome) {
         self.calls += 1;
         let (ms, fails) = (self.cloud.call_ms, self.rng.chance(self.cloud.failing));
+        let is_creation = matches!(effect, Some(Step::Create(_)));
         if let Some(effect) = effect.filter(|_| !fails || self.rng.chance(0.5)) {
             let effect_ms = if fails { self.rng.below(2 * caller.spec.provider.timeout_ms - TICK_MS) } else { ms / 2 };
             self.after(world, effect_ms, caller, effect);
+        } else if is_creation && self.calls.is_multiple_of(2) {
+            // A provider knows of only some failures that they have no effect.
+            return (ms, Outcome::Refused("the cloud has no capacity".into()));
         }
         (ms, if fails { Outcome::Failed("the cloud is out of order".into()) } else { success })
     }

@@ -310,6 +310,19 @@ fn a_failing_provider_is_called_ever_less_often() {
 }
 
 #[test]
+fn a_refused_creation_does_not_count_against_the_maximum() {
+    let mut story = Story::new(19, 1, 1);
+    // A creation whose result is unknown would keep its slot for three times as long as this.
+    story.update(|spec| spec.provider.timeout_ms = 120_000);
+    story.pools.cloud.refusals = 2;
+    story.cluster.deploy("web", vec![("main", service(1, 4_000))]);
+    story.wait(60_000, |story| story.problems().contains("the rate limit is exceeded"));
+
+    story.wait(90_000, |story| story.cluster.running("web") == 1 && story.problems().is_empty());
+    assert_eq!((story.pools.cloud.refusals, story.pools.cloud.created), (0, 1));
+}
+
+#[test]
 fn machines_that_are_smaller_than_their_shape_stop_the_growth() {
     let mut story = Story::new(12, 1, 20);
     story.pools.cloud.capacity = Some(Resources::of(3_800, 8 << 30));

@@ -19,7 +19,7 @@ use rialto_protocol::model::machine_pool::PoolSpec;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::provider::{Task, failure};
+use super::provider::{CallError, Task, failure};
 use super::register::{self, PoolRegisterBody};
 use crate::http::error::{Problem, sentence};
 use crate::http::forward::succeeded;
@@ -72,10 +72,16 @@ async fn perform(
             return output.machines().map(Outcome::Machines).map_err(failure);
         }
         Action::Create { machine, invitation, ttl_ms, start_by_ms } => {
-            let task = Task::start(context, pool).await?;
-            let token = invite(context, invitation, ttl_ms).await?;
-            task.call(Call::Create { machine: &machine, invitation: &token }, Some(start_by_ms)).await?;
-            tracing::info!(pool = pool.name, machine, "the provider created a machine");
+            let creation = async {
+                let task = Task::start(context, pool).await.map_err(CallError::Refused)?;
+                let token = invite(context, invitation, ttl_ms).await.map_err(CallError::Refused)?;
+                task.call(Call::Create { machine: &machine, invitation: &token }, Some(start_by_ms)).await
+            };
+            match creation.await {
+                Ok(_) => tracing::info!(pool = pool.name, machine, "the provider created a machine"),
+                Err(CallError::Refused(problem)) => return Ok(Outcome::Refused(sentence(&problem))),
+                Err(CallError::Uncertain(problem)) => return Err(problem),
+            }
         }
         Action::Delete { machine } => {
             Task::start(context, pool).await?.call(Call::Delete { machine: &machine }, None).await?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_node_driver::clock;
-use rialto_node_pools::{Call, Output, OutputError};
+use rialto_node_pools::{Call, EXIT_REFUSED, Output, OutputError};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Frame};
 use rialto_protocol::model::constraint::Constraint;
@@ -24,6 +24,22 @@ use crate::{Context, Scoped};
 
 pub(super) fn failure(reason: impl Display) -> Problem {
     Problem::new(ErrorCode::Conflict, reason.to_string())
+}
+
+/// Why a call has failed.
+pub(super) enum CallError {
+    /// The call has no effect: the provider never got the request, or says that it did nothing.
+    Refused(Problem),
+    /// The call may have taken effect, or may still.
+    Uncertain(Problem),
+}
+
+impl From<CallError> for Problem {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Refused(problem) | CallError::Uncertain(problem) => problem,
+        }
+    }
 }
 
 /// A provider that runs and waits for its request. Dropping it removes its app.
@@ -67,18 +83,19 @@ impl<'a> Task<'a> {
     }
 
     /// Passes the request, unless the monotonic time `start_by_ms` is over, and waits until the provider has succeeded.
-    pub async fn call(mut self, call: Call<'_>, start_by_ms: Option<u64>) -> Result<Output, Problem> {
-        let cluster = self.task.scoped.read(|view| view.cluster_id()).await?;
+    pub async fn call(mut self, call: Call<'_>, start_by_ms: Option<u64>) -> Result<Output, CallError> {
+        let cluster = self.task.scoped.read(|view| view.cluster_id()).await.map_err(CallError::Refused)?;
         // The session that owns the input gets no output.
         let (mut reader, mut writer) = match self.attach().await {
             Ok(sessions) => sessions,
             Err(problem) => {
-                return Err(self.with_log(format!("cannot pass the provider its request: {}", problem.body().message)));
+                let reason = format!("cannot pass the provider its request: {}", problem.body().message);
+                return Err(CallError::Refused(self.with_log(reason)));
             }
         };
         let now = clock::now();
         if start_by_ms.is_some_and(|start_by_ms| now.ms >= start_by_ms) {
-            return Err(failure("the provider did not start in time"));
+            return Err(CallError::Refused(failure("the provider did not start in time")));
         }
         let request = call.request(cluster, self.pool, now.wall + self.pool.provider.timeout_ms);
         let exchange = async {
@@ -100,13 +117,16 @@ impl<'a> Task<'a> {
             }
         };
         let late = || failure("the provider did not finish in time").hint("raise the pool's --provider-timeout");
-        let (output, code) = timeout(self.time_limit(), exchange).await.map_err(|_| late())??;
-        match output.check(code) {
-            Ok(()) => Ok(output),
+        let ended = timeout(self.time_limit(), exchange).await.unwrap_or_else(|_| Err(late()));
+        let (output, code) = ended.map_err(CallError::Uncertain)?;
+
+        let problem = match output.check(code) {
+            Ok(()) => return Ok(output),
             // The log of a creation could show the invitation.
-            Err(error @ OutputError::Silent(_)) if !matches!(call, Call::Create { .. }) => Err(self.with_log(error)),
-            Err(error) => Err(failure(error)),
-        }
+            Err(error @ OutputError::Silent(_)) if !matches!(call, Call::Create { .. }) => self.with_log(error),
+            Err(error) => failure(error),
+        };
+        Err(if code == EXIT_REFUSED { CallError::Refused(problem) } else { CallError::Uncertain(problem) })
     }
 
     /// Opens a session for the output, and then one for the input.
