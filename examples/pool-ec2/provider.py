@@ -24,6 +24,18 @@ PAGE_INSTANCES_MAX = 1000
 ERROR_CHARS_MAX = 280
 # A name has none of the wildcards of EC2's filters, and fits in a client token.
 NAME = "[a-z0-9][a-z0-9-]{0,62}"
+# The exit code which tells the pool that no machine was created.
+EXIT_REFUSED = 109
+# The errors with which EC2 turns a launch down without starting an instance.
+REFUSALS = {
+    "InstanceLimitExceeded",
+    "InsufficientInstanceCapacity",
+    "MaxSpotInstanceCountExceeded",
+    "RequestLimitExceeded",
+    "SpotMaxPriceTooLow",
+    "UnauthorizedOperation",
+    "VcpuLimitExceeded",
+}
 
 # The values that no error may show.
 secrets: list[str] = []
@@ -31,6 +43,10 @@ secrets: list[str] = []
 
 class Failure(Exception):
     """An error whose message is written for the pool's administrator."""
+
+
+class Refusal(Failure):
+    """A failed launch that has certainly created no instance."""
 
 
 @dataclass(frozen=True)
@@ -139,6 +155,23 @@ systemctl restart --no-block rialtod
 """
 
 
+def run_instance(ec2: Any, launch: dict[str, Any]) -> str:
+    """Launches an instance, and returns its ID."""
+    codes: list[str | None] = []
+
+    def note_attempt(parsed_response: dict[str, Any] | None, **_: Any) -> None:
+        codes.append((parsed_response or {}).get("Error", {}).get("Code"))
+
+    ec2.meta.events.register("response-received.ec2.RunInstances", note_attempt)
+    try:
+        return str(ec2.run_instances(**launch)["Instances"][0]["InstanceId"])
+    except ClientError as error:
+        # An attempt that failed in another way may have launched the instance, even if its retry was refused.
+        if codes and all(code in REFUSALS for code in codes):
+            raise Refusal(describe(error)) from error
+        raise
+
+
 def create(ec2: Any, owner: dict[str, str], request: dict[str, Any]) -> None:
     name, invitation = field(request, "machine", NAME), field(request, "invitation", "[!-~]+")
     secrets.append(invitation)
@@ -157,7 +190,7 @@ def create(ec2: Any, owner: dict[str, str], request: dict[str, Any]) -> None:
         launch["InstanceMarketOptions"] = {"MarketType": "spot", "SpotOptions": options}
     if any(one.name == name for one in existing(ec2, owner)):
         return
-    launched = ec2.run_instances(**launch)["Instances"][0]["InstanceId"]
+    launched = run_instance(ec2, launch)
     # EC2 is eventually consistent, so wait until the query of `list` has the instance. The deadline ends the loop.
     pause = 0.5
     while not (listed := [one for one in instances(ec2, owner) if one.id == launched]):
@@ -212,6 +245,9 @@ def describe(error: Exception) -> str:
 def main() -> None:
     try:
         answer(parse(sys.stdin.buffer.read(), "the request"))
+    except Refusal as error:
+        print(describe(error), file=sys.stderr)
+        sys.exit(EXIT_REFUSED)
     except Exception as error:
         sys.exit(describe(error))
 

@@ -164,9 +164,9 @@ class Cloud:
         assert (done.returncode, done.stderr) == (0, "")
         return done.stdout
 
-    def fail(self, action, /, **fields):
+    def fail(self, action, /, exit_code=1, **fields):
         done = self.request(action, **fields)
-        assert (done.returncode, done.stdout) == (1, "")
+        assert (done.returncode, done.stdout) == (exit_code, "")
         return done.stderr
 
     def names(self):
@@ -389,8 +389,14 @@ def test_a_template_with_an_unknown_security_group_is_reported(cloud):
 )
 def test_a_refused_launch_is_reported_after_a_bounded_number_of_attempts(cloud, status, code, attempts):
     cloud.faults["RunInstances"] = lambda *_: refusal(status, code, "a long explanation " * 50)
-    assert cloud.fail("create").startswith(f"RunInstances failed with {code}: a long explanation")
+    assert cloud.fail("create", exit_code=109).startswith(f"RunInstances failed with {code}: a long explanation")
     assert len(cloud.sent("RunInstances")) == attempts
+
+
+def test_a_refusal_after_an_uncertain_attempt_is_not_reported_as_certain(cloud):
+    answers = [refusal(500, "InternalError")]
+    cloud.faults["RunInstances"] = lambda *_: answers.pop() if answers else refusal(503, "RequestLimitExceeded")
+    assert cloud.fail("create", exit_code=1).startswith("RunInstances failed with RequestLimitExceeded")
 
 
 def test_an_error_that_quotes_the_request_shows_no_secret(cloud):
