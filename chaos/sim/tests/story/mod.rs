@@ -24,6 +24,7 @@ mod foresee;
 mod frameworks;
 mod gangs;
 mod gc;
+mod global_room;
 mod gossip;
 mod gpus;
 mod handover;

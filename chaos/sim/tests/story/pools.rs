@@ -109,6 +109,14 @@ fn a_pool_grows_by_what_the_tasks_need_and_shrinks_without_stopping_them() {
 }
 
 #[test]
+fn a_global_service_gets_the_room_that_the_plan_has_left_for_it() {
+    let mut story = Story::new(20, 1, 2);
+    story.start("agent", ServiceSpec { mode: Mode::Global, ..service(1, 100) });
+    story.cluster.deploy("web", vec![("main", service(8, 1_000))]);
+    story.wait(90_000, |story| story.cluster.running("agent") == 3 && story.cluster.running("web") == 6);
+}
+
+#[test]
 fn a_pool_keeps_its_bounds_and_its_removal_deletes_its_machines() {
     let mut story = Story::new(2, 1, 3);
     story.update(|spec| spec.min = 1);

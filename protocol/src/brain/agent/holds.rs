@@ -54,6 +54,7 @@ impl Agent {
     /// The rooms that other services keep. A room that work of a higher priority has taken no longer counts.
     pub(super) fn kept_from(&self, env: &Env, app: &AppId, service: &str) -> Resources {
         let mut kept = without_ports(&self.kept_for_arrivals(env, app, service));
+        kept.add(&self.kept_for_global_services(env, app, service));
         let mut taken = None;
         for room in env.rooms_kept_here() {
             let taken = taken.get_or_insert_with(|| self.bidder.used_for(&Resources::default()));
@@ -108,7 +109,7 @@ fn excludes(solicit: &Solicit, task: &TaskId) -> bool {
 }
 
 /// Ports are no part of a machine's capacity.
-fn without_ports(need: &Resources) -> Resources {
+pub(super) fn without_ports(need: &Resources) -> Resources {
     let mut need = need.clone();
     need.0.retain(|name, _| !name.starts_with(PORT_PREFIX));
     need

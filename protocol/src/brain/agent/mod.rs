@@ -34,6 +34,7 @@
 //! - `rights`: draws and returns the rights that tasks need under a hard limit.
 //! - `switches`: keeps the users of a mirror running until a drain can switch it over.
 //! - `global`: stops the tasks of global services last when the machine drains.
+//! - `global_room`: keeps room for global services on a machine that has just become eligible for them.
 //! - `isolation`: stops the tasks that must not run on an isolated machine.
 //! - `leases`: acquires leases from the lock group for the tasks that need one.
 //! - `volumes`: reserves disk space for this machine's volumes, and finds the tasks that use them.
@@ -55,6 +56,7 @@ mod finished;
 mod frameworks;
 mod gangs;
 mod global;
+mod global_room;
 mod history_share;
 mod holds;
 mod isolation;
@@ -118,6 +120,7 @@ pub(crate) struct Agent {
     disk: disk::DiskLimits,
     turns: turns::Turns,
     tied: tied::TiedServices,
+    global_room: global_room::GlobalRoom,
     switches: switches::Switches,
     evictions: spare::Evictions,
     /// The replacements that stewards have asked this machine to prepare.
@@ -189,6 +192,7 @@ impl Agent {
             .chain(self.rights.deadline())
             .chain(self.permits.deadline())
             .chain(self.order.deadline())
+            .chain(self.global_room.deadline())
             .chain(self.senders.deadline())
             .chain(self.bidder.deadline())
             .min()
@@ -219,6 +223,8 @@ impl Agent {
 
     pub(super) fn observe(&mut self, env: &mut Env, applied: &Applied) {
         match applied {
+            Applied::Machine { owner, .. } if *owner == env.cx.me() => self.keep_global_room(env),
+            Applied::Document { app, .. } => self.follow_global_services(env, app),
             Applied::Departure { by, peer, .. } => self.forfeit_rights(env, *by, *peer),
             Applied::Namespace { name } => {
                 self.limit_changed(env, name);
@@ -261,6 +267,7 @@ impl Agent {
             self.stop_claim(env, claim, StopReason::Ungathered);
         }
         self.expire_preparations(env);
+        self.expire_global_room(env);
         self.follow_apps(env);
         self.publish_withheld_ports(env);
         self.resize_tick(env);

@@ -147,7 +147,7 @@ impl Agent {
     }
 
     /// Whether this machine is eligible for a global service and has none of its tasks.
-    fn lacks_own(&self, env: &Env, app: &AppId, name: &str, service: &ServiceSpec) -> bool {
+    pub(super) fn lacks_own(&self, env: &Env, app: &AppId, name: &str, service: &ServiceSpec) -> bool {
         let own = ServiceRef { app: app.name.clone(), service: name.to_string() };
         let takes = |machine: &Arc<Machine>| rules::passed_over(env, app, &env.cx.me(), machine, service, 0).is_none();
         self.bidder.tasks_of(&app.namespace, &own) == 0
