@@ -71,7 +71,7 @@ impl Agent {
 
     /// Hides the held capacity from the next bid. Returns `false` instead if only the hold keeps the task from fitting.
     pub(super) fn withhold(&mut self, env: &Env, solicit: &Solicit) -> bool {
-        if env.rooms_kept_here().any(|room| excludes(solicit, &room.claim.task)) {
+        if self.awaits_documents(solicit) || env.rooms_kept_here().any(|room| excludes(solicit, &room.claim.task)) {
             return false;
         }
         let held = self.withheld_from(env, &solicit.app, &solicit.service, solicit.rank);

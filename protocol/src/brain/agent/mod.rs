@@ -35,6 +35,7 @@
 //! - `switches`: keeps the users of a mirror running until a drain can switch it over.
 //! - `global`: stops the tasks of global services last when the machine drains.
 //! - `global_room`: keeps room for global services on a machine that has just become eligible for them.
+//! - `joining`: keeps waiting work off a new machine until it knows those services.
 //! - `isolation`: stops the tasks that must not run on an isolated machine.
 //! - `leases`: acquires leases from the lock group for the tasks that need one.
 //! - `volumes`: reserves disk space for this machine's volumes, and finds the tasks that use them.
@@ -60,6 +61,7 @@ mod global_room;
 mod history_share;
 mod holds;
 mod isolation;
+mod joining;
 mod leases;
 mod live_changes;
 mod machine;
@@ -121,6 +123,7 @@ pub(crate) struct Agent {
     turns: turns::Turns,
     tied: tied::TiedServices,
     global_room: global_room::GlobalRoom,
+    joining: joining::Joining,
     switches: switches::Switches,
     evictions: spare::Evictions,
     /// The replacements that stewards have asked this machine to prepare.
@@ -193,6 +196,7 @@ impl Agent {
             .chain(self.permits.deadline())
             .chain(self.order.deadline())
             .chain(self.global_room.deadline())
+            .chain(self.joining.until_ms)
             .chain(self.senders.deadline())
             .chain(self.bidder.deadline())
             .min()
@@ -223,8 +227,16 @@ impl Agent {
 
     pub(super) fn observe(&mut self, env: &mut Env, applied: &Applied) {
         match applied {
-            Applied::Machine { owner, .. } if *owner == env.cx.me() => self.keep_global_room(env),
-            Applied::Document { app, .. } => self.follow_global_services(env, app),
+            Applied::Machine { owner, life, .. } if *owner == env.cx.me() => {
+                self.keep_global_room(env);
+                self.joining.machine_changed(env, *life);
+            }
+            Applied::Document { app, is_old, .. } => {
+                self.follow_global_services(env, app);
+                if *is_old {
+                    self.joining.document_synced(env);
+                }
+            }
             Applied::Departure { by, peer, .. } => self.forfeit_rights(env, *by, *peer),
             Applied::Namespace { name } => {
                 self.limit_changed(env, name);
@@ -268,6 +280,7 @@ impl Agent {
         }
         self.expire_preparations(env);
         self.expire_global_room(env);
+        self.joining_tick(env);
         self.follow_apps(env);
         self.publish_withheld_ports(env);
         self.resize_tick(env);
