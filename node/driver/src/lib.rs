@@ -12,6 +12,7 @@
 //!
 //! [`ports`] defines the outputs and `perform` dispatches actions to them. `pending` tracks requests, `changes`
 //! notifies watchers, [`counters`] counts rejected input, [`clock`] reads the time, and `wait` blocks the thread.
+//! `liveness_log` logs the machines that are marked down or return.
 //!
 //! `released` converts the released ports to the current ones.
 //!
@@ -23,6 +24,7 @@ pub mod clock;
 pub mod counters;
 pub mod events;
 pub mod handle;
+mod liveness_log;
 mod pending;
 mod perform;
 pub mod ports;
@@ -47,6 +49,7 @@ use crate::store::{Done, Store, StoreError};
 use crate::updates::Updates;
 
 use changes::Changes;
+use liveness_log::LivenessLog;
 use pending::Pending;
 use ports::{DriverPorts, Ports};
 use wait::Waiter;
@@ -165,6 +168,7 @@ impl Channels {
                     actions: first,
                     pending: Pending::default(),
                     changes: Changes::new(receivers.changes),
+                    liveness_log: LivenessLog::default(),
                     readings,
                 };
                 let why = driver.run(receivers.queues, done_in, stop);
@@ -194,6 +198,7 @@ struct Driver {
     actions: Vec<Action>,
     pending: Pending,
     changes: Changes,
+    liveness_log: LivenessLog,
     readings: Arc<Readings>,
 }
 
@@ -204,7 +209,10 @@ impl Driver {
         }
         let waiter = Waiter::new();
         loop {
-            self.readings.update(self.brain.view(clock::now()));
+            let now = clock::now();
+            self.readings.update(self.brain.view(now));
+            self.liveness_log.summarize(now.ms);
+
             let timeout = self.timeout();
             let input = async {
                 tokio::select! {

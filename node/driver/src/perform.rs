@@ -88,7 +88,9 @@ impl Driver {
                 Action::Changed { apps, machines } => self.changes.note(scope(apps, machines)),
                 Action::Note { note } => {
                     tracing::debug!(kind = note.what, subject = %note.subject, "{}", note.text);
-                    self.ports.events.push(note, clock::now().wall);
+                    let now = clock::now();
+                    self.liveness_log.observe(&note, now.ms);
+                    self.ports.events.push(note, now.wall);
                 }
                 Action::Report { peer, what } => self.ports.counters.count(what.name(), peer),
             }
