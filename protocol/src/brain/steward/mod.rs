@@ -3,7 +3,7 @@
 //! - `reconcile`: compares an app's desired state with its claims, and acts on the difference.
 //! - `plan`: computes the plan for one service.
 //! - `service_state`: tracks rollouts and schedules between plans, and rolls failed rollouts back.
-//! - `pacing`: limits the time that reconciliation takes.
+//! - `pacing`, `round`: limit the time that reconciliation takes, overall and in one tick.
 //! - `auctions`: solicits bids and decides auctions.
 //! - `far_bids`: waits for the bids of far machines.
 //! - `awards`: sends awards and tracks them until their claims arrive.
@@ -58,6 +58,7 @@ mod reconcile;
 mod replicas;
 mod resize;
 mod results;
+mod round;
 mod runs;
 mod service_state;
 mod sidecars;
@@ -129,6 +130,7 @@ pub(crate) struct Steward {
     timers: Timers,
     timings: timings::Timings,
     lanes: Lanes,
+    round: round::Round,
     auctions: BTreeMap<u64, Auction>,
     next_auction: u64,
     outstanding: BTreeMap<BidId, Outstanding>,
@@ -233,6 +235,7 @@ impl Steward {
             timers: Timers::default(),
             timings: timings::Timings::default(),
             lanes: Lanes::default(),
+            round: round::Round::default(),
             auctions: BTreeMap::new(),
             next_auction: 0,
             outstanding: BTreeMap::new(),
@@ -258,8 +261,10 @@ impl Steward {
     pub(super) fn deadline(&self) -> Option<u64> {
         let auctions = self.auctions.values().map(|auction| auction.deadline_ms);
         let awards = self.outstanding.values().map(|out| out.again_ms);
+        // Due timers wait for the end of the current round.
+        let apps = self.round.deadline().or(self.timers.next());
 
-        auctions.chain(awards).chain(self.timers.next()).chain(self.runs.deadline()).chain([self.sweep_ms]).min()
+        auctions.chain(awards).chain(apps).chain(self.runs.deadline()).chain([self.sweep_ms]).min()
     }
 
     /// Schedules all apps to be reconciled no later than `ms`.
@@ -360,10 +365,15 @@ impl Steward {
         if env.cx.is_deferring() {
             return;
         }
-        let mut due = self.timers.take_due(env.cx.now().ms);
-        // Apps with a higher priority solicit first.
-        due.order_by_cached_key(|app| Reverse(highest_priority(env, app)));
-        due.iter().for_each(|app| self.reconcile_app(env, journals, app));
+        if self.round.is_complete() {
+            let mut due = self.timers.take_due(env.cx.now().ms);
+            // Apps with a higher priority solicit first.
+            due.order_by_cached_key(|app| Reverse(highest_priority(env, app)));
+            self.round.begin(due);
+        }
+        while let Some(app) = self.round.take(env.cx.now().ms) {
+            self.reconcile_app(env, journals, &app);
+        }
     }
 
     /// Takes over or releases an app according to the current assignment. Returns whether this peer is its steward.
