@@ -8,6 +8,9 @@
 //! before it suspects them. It also starts a flush only then, so that one commit serves all the drained input.
 //! The actions of that input are performed together too, so the threads that receive them wake once.
 //!
+//! On an overloaded peer, turns and drains also end after a time, and heartbeats overtake other messages in the `inbox`.
+//! The reports of tasks and leases have a queue of their own, so they never wait for a backlog of messages or calls.
+//!
 //! The driver verifies signatures only for messages that the brain reports as new, so duplicates cost no cryptography.
 //!
 //! [`ports`] defines the outputs and `perform` dispatches actions to them. `pending` tracks requests, `changes`
@@ -24,6 +27,7 @@ pub mod clock;
 pub mod counters;
 pub mod events;
 pub mod handle;
+mod inbox;
 mod liveness_log;
 mod pending;
 mod perform;
@@ -39,6 +43,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use rialto_protocol::effect::BadInput;
 use rialto_protocol::event::Request;
 use rialto_protocol::{Action, Brain, Config, Event, Input, Restored, Trigger};
 use tokio::sync::{mpsc, watch};
@@ -49,6 +54,7 @@ use crate::store::{Done, Store, StoreError};
 use crate::updates::Updates;
 
 use changes::Changes;
+use inbox::{Early, Inbox};
 use liveness_log::LivenessLog;
 use pending::Pending;
 use ports::{DriverPorts, Ports};
@@ -64,6 +70,12 @@ const BATCH_MAX: usize = 512;
 const TURN_MAX: usize = 32;
 /// How long actions wait for further input to be drained. The time is checked after each round of turns.
 const ACTIONS_WAIT: Duration = Duration::from_millis(4);
+/// A turn of messages or calls takes no further input after this time.
+const TURN_TIME_MAX: Duration = Duration::from_millis(50);
+/// A drain begins no further round after this time, because a refutation and the end of a task wait for the flush.
+const DRAIN_TIME_MAX: Duration = Duration::from_millis(500);
+/// Heartbeats overtake other messages once the mesh's queue has not been empty for this long.
+const OVERTAKE_AFTER: Duration = Duration::from_millis(200);
 
 /// The reason why the brain's thread ended.
 #[derive(Debug)]
@@ -101,7 +113,7 @@ struct Receivers {
 /// The queues from which the driver takes input.
 struct Queues {
     inputs: mpsc::Receiver<Input>,
-    mesh: mpsc::Receiver<Input>,
+    mesh: Inbox,
     events: mpsc::Receiver<Event>,
     calls: mpsc::Receiver<Call>,
     submissions: mpsc::Receiver<Submission>,
@@ -117,7 +129,7 @@ impl Channels {
         let (mesh, mesh_in) = mpsc::channel(EVENTS_QUEUED_MAX);
         let queues = Queues {
             inputs: inputs_in,
-            mesh: mesh_in,
+            mesh: Inbox::new(mesh_in),
             events: events_in,
             calls: calls_in,
             submissions: submissions_in,
@@ -169,6 +181,7 @@ impl Channels {
                     pending: Pending::default(),
                     changes: Changes::new(receivers.changes),
                     liveness_log: LivenessLog::default(),
+                    mesh_backlog_since: None,
                     readings,
                 };
                 let why = driver.run(receivers.queues, done_in, stop);
@@ -199,6 +212,8 @@ struct Driver {
     pending: Pending,
     changes: Changes,
     liveness_log: LivenessLog,
+    /// Since when every turn of the mesh's queue has left input behind.
+    mesh_backlog_since: Option<Instant>,
     readings: Arc<Readings>,
 }
 
@@ -251,16 +266,27 @@ impl Driver {
     /// Drains the queues round-robin, so that none starves another.
     fn drain(&mut self, queues: &mut Queues, done: &mut mpsc::UnboundedReceiver<Done>) -> Result<(), Ended> {
         let Queues { mesh, events, calls, submissions, .. } = queues;
-        let mut performed_at = Instant::now();
+        let began = Instant::now();
+        let mut performed_at = began;
         for _ in 0..BATCH_MAX / TURN_MAX {
+            self.take_heartbeats_early(mesh);
             for report in turn(|| done.try_recv().ok()) {
                 self.on_durable(report)?;
             }
-            turn(|| mesh.try_recv().ok()).for_each(|input| self.on_mesh(input));
             turn(|| events.try_recv().ok()).for_each(|event| self.on_event(event));
-            turn(|| calls.try_recv().ok()).for_each(|call| self.on_call(call));
-            turn(|| submissions.try_recv().ok()).for_each(|submission| self.on_submission(submission));
-            if done.is_empty() && mesh.is_empty() && events.is_empty() && calls.is_empty() && submissions.is_empty() {
+
+            timed_turn(|| mesh.try_recv()).for_each(|input| self.on_mesh(input));
+            if mesh.is_empty() {
+                self.mesh_backlog_since = None;
+            } else {
+                self.mesh_backlog_since.get_or_insert_with(Instant::now);
+            }
+            timed_turn(|| calls.try_recv().ok()).for_each(|call| self.on_call(call));
+            timed_turn(|| submissions.try_recv().ok()).for_each(|submission| self.on_submission(submission));
+
+            let is_drained =
+                done.is_empty() && mesh.is_empty() && events.is_empty() && calls.is_empty() && submissions.is_empty();
+            if is_drained || began.elapsed() >= DRAIN_TIME_MAX {
                 break;
             }
             if performed_at.elapsed() >= ACTIONS_WAIT {
@@ -269,6 +295,19 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    /// Handles the heartbeats that wait behind a backlog. A short burst keeps its order.
+    fn take_heartbeats_early(&mut self, mesh: &mut Inbox) {
+        if self.mesh_backlog_since.is_none_or(|since| since.elapsed() < OVERTAKE_AFTER) {
+            return;
+        }
+        for early in mesh.look_ahead() {
+            match early {
+                Early::Heartbeat(event) => self.on_event(*event),
+                Early::Dropped(from) => self.ports.counters.count(BadInput::Overflow.name(), Some(from)),
+            }
+        }
     }
 
     fn on_durable(&mut self, report: Done) -> Result<(), Ended> {
@@ -352,6 +391,19 @@ fn frees_space(request: &Request) -> bool {
 /// The inputs of one queue's turn.
 fn turn<T>(next: impl FnMut() -> Option<T>) -> impl Iterator<Item = T> {
     std::iter::from_fn(next).take(TURN_MAX)
+}
+
+/// Like [`turn`], for inputs that can be expensive. The time begins with the first input, so an empty queue reads no clock.
+fn timed_turn<T>(mut next: impl FnMut() -> Option<T>) -> impl Iterator<Item = T> {
+    let mut began: Option<Instant> = None;
+    turn(move || {
+        if began.is_some_and(|began| began.elapsed() >= TURN_TIME_MAX) {
+            return None;
+        }
+        let input = next()?;
+        began.get_or_insert_with(Instant::now);
+        Some(input)
+    })
 }
 
 /// The writer outlives the driver, unless it has panicked.
