@@ -64,12 +64,19 @@ pub struct Handle {
 pub(crate) struct Readings {
     round_trip_ms: AtomicU64,
     confines_runs: AtomicBool,
+    delay_ms: AtomicU64,
+    is_overloaded: AtomicBool,
 }
 
 impl Readings {
     pub(crate) fn update(&self, view: View<'_>) {
         self.round_trip_ms.store(view.slowest_round_trip_ms(), Ordering::Relaxed);
         self.confines_runs.store(view.confines_runs(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_load(&self, delay_ms: u64, is_overloaded: bool) {
+        self.delay_ms.store(delay_ms, Ordering::Relaxed);
+        self.is_overloaded.store(is_overloaded, Ordering::Relaxed);
     }
 }
 
@@ -89,6 +96,18 @@ impl Handle {
     #[doc(hidden)]
     pub fn confines_runs(&self) -> bool {
         self.readings.confines_runs.load(Ordering::Relaxed)
+    }
+
+    /// How long messages, calls or due apps wait for the brain, whichever is longest.
+    #[doc(hidden)]
+    pub fn delay(&self) -> Duration {
+        Duration::from_millis(self.readings.delay_ms.load(Ordering::Relaxed))
+    }
+
+    /// Whether the brain has been behind with its work for so long that it should get no more.
+    #[doc(hidden)]
+    pub fn is_overloaded(&self) -> bool {
+        self.readings.is_overloaded.load(Ordering::Relaxed)
     }
 
     /// How long to wait for another machine: `round_trips` of the longest round trip, and at least `least`.

@@ -15,7 +15,7 @@
 //!
 //! [`ports`] defines the outputs and `perform` dispatches actions to them. `pending` tracks requests, `changes`
 //! notifies watchers, [`counters`] counts rejected input, [`clock`] reads the time, and `wait` blocks the thread.
-//! `liveness_log` logs the machines that are marked down or return.
+//! `liveness_log` logs the machines that are marked down or return, and `load` detects an overload.
 //!
 //! `released` converts the released ports to the current ones.
 //!
@@ -29,6 +29,7 @@ pub mod events;
 pub mod handle;
 mod inbox;
 mod liveness_log;
+mod load;
 mod pending;
 mod perform;
 pub mod ports;
@@ -45,7 +46,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use rialto_protocol::effect::BadInput;
 use rialto_protocol::event::Request;
-use rialto_protocol::{Action, Brain, Config, Event, Input, Restored, Trigger};
+use rialto_protocol::{Action, Brain, Config, Event, Input, Now, Restored, Trigger};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -56,6 +57,7 @@ use crate::updates::Updates;
 use changes::Changes;
 use inbox::{Early, Inbox};
 use liveness_log::LivenessLog;
+use load::{Overload, QueueDelay};
 use pending::Pending;
 use ports::{DriverPorts, Ports};
 use wait::Waiter;
@@ -182,6 +184,9 @@ impl Channels {
                     changes: Changes::new(receivers.changes),
                     liveness_log: LivenessLog::default(),
                     mesh_backlog_since: None,
+                    mesh_delay: QueueDelay::default(),
+                    calls_delay: QueueDelay::default(),
+                    overload: Overload::default(),
                     readings,
                 };
                 let why = driver.run(receivers.queues, done_in, stop);
@@ -214,6 +219,9 @@ struct Driver {
     liveness_log: LivenessLog,
     /// Since when every turn of the mesh's queue has left input behind.
     mesh_backlog_since: Option<Instant>,
+    mesh_delay: QueueDelay,
+    calls_delay: QueueDelay,
+    overload: Overload,
     readings: Arc<Readings>,
 }
 
@@ -226,6 +234,7 @@ impl Driver {
         loop {
             let now = clock::now();
             self.readings.update(self.brain.view(now));
+            self.measure_load(now, &queues);
             self.liveness_log.summarize(now.ms);
 
             let timeout = self.timeout();
@@ -253,6 +262,16 @@ impl Driver {
             }
             self.changes.publish();
         }
+    }
+
+    /// Tells the handles how long work waits, and whether that is an overload.
+    fn measure_load(&mut self, now: Now, queues: &Queues) {
+        let mesh_ms = self.mesh_delay.measure(now.ms, queues.mesh.len());
+        let calls_ms = self.calls_delay.measure(now.ms, queues.calls.len());
+        let apps_ms = self.brain.view(now).reconciliation_delay_ms();
+        let delay_ms = mesh_ms.max(calls_ms).max(apps_ms);
+
+        self.readings.set_load(delay_ms, self.overload.observe(now.ms, delay_ms));
     }
 
     /// The time until the brain's deadline or the next notification of watchers.
@@ -320,6 +339,7 @@ impl Driver {
     }
 
     fn on_mesh(&mut self, input: Input) {
+        self.mesh_delay.note_taken();
         match input {
             Input::Event(event) => self.on_event(event),
             newer => self.take(newer),
@@ -341,6 +361,7 @@ impl Driver {
     }
 
     fn on_call(&mut self, call: Call) {
+        self.calls_delay.note_taken();
         match call {
             Call::Read(reader) => reader(&self.brain, clock::now()),
             Call::Watch(reader) => {

@@ -137,6 +137,11 @@ impl View<'_> {
         restarting
     }
 
+    /// How long the apps that are due have waited for this peer to reconcile them, in ms.
+    pub fn reconciliation_delay_ms(&self) -> u64 {
+        self.brain.steward.delay_ms(self.now.ms)
+    }
+
     /// The services and frameworks' templates that this peer stewards, in the namespaces that `is_meant` selects.
     /// One-off runs are left out.
     pub fn stewarded_services(&self, is_meant: impl Fn(&str) -> bool) -> Vec<ServiceCounts> {

@@ -74,6 +74,7 @@ pub async fn deploy(
     _: Options<NoOptions>,
     Received(body, slot): Received<SecretDeployBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
+    api.check_load()?;
     let SecretDeployBody { change, mut spec, secrets, services, .. } = body;
     let secrets: Result<Secrets, Problem> =
         secrets.into_iter().map(|(name, body)| Ok((name, value_of(&body)?))).collect();

@@ -3,6 +3,7 @@
 //! - `validate` checks app specs and names.
 //! - `resolve` pins image names to digests before a deploy, and `missing_images` rejects names that do not exist.
 //! - `admission` checks a deploy in advance, and sets its secrets only if it is accepted.
+//! - `overload` refuses new work while this peer is overloaded.
 //! - `image_volumes` notes the anonymous volumes that images declare.
 //! - `rollouts` controls rolling updates, `runs` starts one-off runs, and `stops` stops and starts services.
 //! - `revisions` compares the revisions of an app, and `schedules` lists its next runs.
@@ -16,6 +17,7 @@ pub mod explain;
 pub mod followed_images;
 pub mod image_volumes;
 mod missing_images;
+mod overload;
 pub mod resolve;
 pub mod results;
 pub mod revisions;
@@ -78,6 +80,7 @@ pub async fn deploy(
     _: Options<NoOptions>,
     extract::Json(mut body): extract::Json<DeployBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
+    api.check_load()?;
     admission::keep_jobs(&api, &app, &mut body.spec).await?;
     deploy_with(api, app, body, Secrets::new()).await
 }
@@ -175,6 +178,7 @@ pub async fn scale(
     }
     let ScaleBody { change, service, replicas } = body;
     let change = change_id(&change)?;
+    api.check_load_to_scale(&app, service.as_deref(), replicas).await?;
     api.change(Request::Scale { change, author: api.user(), app, service, replicas }).await
 }
 

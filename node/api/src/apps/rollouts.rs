@@ -50,5 +50,6 @@ pub async fn run(
     check_app_name(&app)?;
     check_service_name(&body.service)?;
     let change = change_id(&body.change)?;
+    api.check_load()?;
     api.change(Request::Run { change, author: api.user(), app, service: body.service }).await
 }

@@ -32,6 +32,7 @@ pub async fn run(
     Options(RunOptions { follow: following }): Options<RunOptions>,
     Json(body): Json<RunBody>,
 ) -> Result<Response, Problem> {
+    api.check_load()?;
     let RunBody { change, app, mut spec } = body;
     check_app_name(&app)?;
     spec.single_run = true;

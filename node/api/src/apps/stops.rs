@@ -23,6 +23,7 @@ pub async fn start(
     Segment(app): Segment,
     Options(options): Options<RestartOptions>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
+    api.check_load()?;
     submit(&api, app, options, |service| ServiceAction::Start { service }).await
 }
 

@@ -92,6 +92,7 @@ pub async fn version(api: Shared) -> Result<Json<Envelope<Version>>, Problem> {
 /// The warnings that only this machine knows.
 pub async fn own_warnings(api: &Shared) -> Vec<String> {
     let mut warnings = super::disk::warnings(api).await;
+    warnings.extend(api.overload_warning());
     // The other warnings of this machine can name objects of any namespace.
     if api.caller.is_cluster_admin {
         warnings.extend(super::disk::unrecorded_volumes(api).await);

@@ -156,6 +156,7 @@ pub async fn deploy(
     Received(ComposeDeploy { change, upload }, slot): Received<ComposeDeploy>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
     change_id(&change)?;
+    api.check_load()?;
     let (loaded, report) = load::load(&api, upload, slot.clone()).await?;
     let Some(mut loaded) = loaded else { return Err(report.into_problem()) };
     api.trail.target(&loaded.app);

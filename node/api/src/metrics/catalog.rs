@@ -232,6 +232,13 @@ catalog! {
             "Time from the request for bids until the decision";
     }
 
+    "Load", "A peer reports whether it keeps up with its work." {
+        PEER_DELAY: GAUGE "rialto_peer_delay_seconds" []
+            "How long messages, requests or due apps wait for the peer, whichever is longest";
+        PEER_OVERLOADED: GAUGE "rialto_peer_overloaded" []
+            "1 while the peer is [overloaded](../clusters/failures.md#overload) and refuses new work";
+    }
+
     "Images", "These cover pulls from registries and from other peers." {
         PULL_DURATION: HISTOGRAM "rialto_image_pull_duration_seconds" [] "Time to download and unpack an image";
         PULL_FAILURES: COUNTER "rialto_image_pull_failures" [] "Pulls for which no source provided the image";

@@ -29,6 +29,8 @@ pub(super) async fn collect(api: &Api) -> Result<Scrape, Problem> {
     collect_locks(&mut scrape, api).await?;
     collect_instruments(&mut scrape);
     api.requests.collect(&mut scrape);
+    scrape.add(&metric::PEER_DELAY, &[], api.handle.delay().as_secs_f64());
+    scrape.add_flag(&metric::PEER_OVERLOADED, &[], api.handle.is_overloaded());
     scrape.add(&metric::AUDIT_WRITE_FAILURES, &[], api.audit.write_failures() as f64);
     scrape.add(&metric::AUDIT_DROPPED, &[], api.audit.dropped() as f64);
     for (kind, count) in api.refused.lock().unwrap_or_else(PoisonError::into_inner).iter() {

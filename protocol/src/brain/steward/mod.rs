@@ -272,6 +272,11 @@ impl Steward {
         self.stewarded.keys().for_each(|app| self.timers.schedule(app, ms));
     }
 
+    /// How long the apps that are due have waited for their reconciliation, in ms.
+    pub(crate) fn delay_ms(&self, now_ms: u64) -> u64 {
+        self.round.delay_ms(now_ms, self.timers.next())
+    }
+
     /// Whether this peer is the acting steward of an app.
     pub(crate) fn has_app(&self, app: &AppId) -> bool {
         self.stewarded.contains_key(app)
@@ -366,10 +371,11 @@ impl Steward {
             return;
         }
         if self.round.is_complete() {
+            let timer_ms = self.timers.next();
             let mut due = self.timers.take_due(env.cx.now().ms);
             // Apps with a higher priority solicit first.
             due.order_by_cached_key(|app| Reverse(highest_priority(env, app)));
-            self.round.begin(due);
+            self.round.begin(env.cx.now().ms, timer_ms, due);
         }
         while let Some(app) = self.round.take(env.cx.now().ms) {
             self.reconcile_app(env, journals, &app);

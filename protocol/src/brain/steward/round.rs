@@ -17,6 +17,10 @@ const BUDGET: u32 = 32;
 #[derive(Debug, Default)]
 pub(super) struct Round {
     apps: VecDeque<AppId>,
+    /// When the round began, in monotonic ms.
+    began_ms: u64,
+    /// When its first app became due, in monotonic ms.
+    due_ms: u64,
     /// The monotonic time to which `spent` applies, in ms.
     budget_ms: u64,
     spent: u32,
@@ -27,10 +31,21 @@ impl Round {
         self.apps.is_empty()
     }
 
-    /// Begins a round of these apps, in this order.
-    pub(super) fn begin(&mut self, apps: Vec<AppId>) {
+    /// Begins a round of these apps, in this order. `timer_ms` is the earliest of their timers.
+    pub(super) fn begin(&mut self, now_ms: u64, timer_ms: Option<u64>, apps: Vec<AppId>) {
         debug_assert!(self.is_complete());
+        self.due_ms = now_ms - self.delay_ms(now_ms, timer_ms);
+        self.began_ms = now_ms;
         self.apps = apps.into();
+    }
+
+    /// How long the due apps have waited, in ms. `timer_ms` is the earliest timer of the apps outside the round.
+    pub(super) fn delay_ms(&self, now_ms: u64, timer_ms: Option<u64>) -> u64 {
+        if !self.is_complete() {
+            return now_ms.saturating_sub(self.due_ms);
+        }
+        // A timer can be set to a time in the past. The last round took all that were due at its start.
+        timer_ms.map_or(0, |timer_ms| now_ms.saturating_sub(timer_ms.max(self.began_ms)))
     }
 
     /// Takes the next app, unless the budget is spent.
@@ -68,7 +83,7 @@ mod tests {
         let apps: Vec<AppId> = (0..2 * BUDGET).map(|number| app(&format!("app{number}"))).collect();
         let (first, second) = apps.split_at(BUDGET as usize);
         let mut round = Round::default();
-        round.begin(apps.clone());
+        round.begin(7, Some(7), apps.clone());
 
         assert_eq!(take_all(&mut round, 7), first);
         assert_eq!(round.take(7), None, "another tick of the same trigger gets no new budget");
@@ -76,8 +91,21 @@ mod tests {
         assert_eq!(take_all(&mut round, 8), second);
         assert_eq!(round.deadline(), None);
 
-        round.begin(vec![app("late")]);
+        round.begin(8, Some(8), vec![app("late")]);
         assert_eq!(round.take(8), None, "nor does another round");
         assert_eq!(round.deadline(), Some(9));
+    }
+
+    #[test]
+    fn the_delay_counts_from_when_an_app_became_due() {
+        let mut round = Round::default();
+        round.begin(100, Some(90), vec![app("a")]);
+        assert_eq!(round.delay_ms(150, None), 60);
+
+        assert_eq!(take_all(&mut round, 150), [app("a")]);
+        assert_eq!(round.delay_ms(150, None), 0);
+        assert_eq!(round.delay_ms(150, Some(200)), 0);
+        assert_eq!(round.delay_ms(150, Some(120)), 30);
+        assert_eq!(round.delay_ms(150, Some(0)), 50, "this timer was set during the round");
     }
 }
