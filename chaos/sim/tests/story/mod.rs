@@ -11,6 +11,7 @@ mod disk_quotas;
 mod disks;
 mod dispatch;
 mod disruption_budgets;
+mod dormancy;
 mod drains;
 mod duties;
 mod failover;

@@ -37,6 +37,12 @@ impl Rank {
         Self { level: priority.saturating_add(aged as i32), since, ran_ms: 0 }
     }
 
+    /// The time until the next step of ageing, in ms. The level stops rising after the last one that counts.
+    #[doc(hidden)]
+    pub fn rises_in_ms(&self, now_wall: u64) -> u64 {
+        AGEING_MS - now_wall.saturating_sub(self.since) % AGEING_MS
+    }
+
     /// This rank for a task of either tier.
     #[doc(hidden)]
     pub fn in_tier(self, is_spare: bool) -> Self {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use rialto_primitives::Backoff;
 
+use super::dormancy::Retry;
 use super::far_bids::{awaits_far_bid, awaits_needed_bid, last_round_ms, round_end_ms};
 use super::frameworks::awaits_preferred;
 use super::penalties::awaits_data_holder;
@@ -310,6 +311,10 @@ impl Steward {
         if let Some(hold) = hold {
             self.set_hold(app, name, hold);
         }
+
+        if let Some(waiting) = self.stewarded.get_mut(app).and_then(|stewarded| stewarded.waiting.get_mut(name)) {
+            waiting.retry = Retry::Failed { asked_ms: Some(auction.begun_ms) };
+        }
     }
 
     /// Marks tasks that fit nowhere as pending, and schedules a retry. If `progressed` is set, other tasks of the
@@ -339,9 +344,11 @@ impl Steward {
         let again_ms = if progressed { now_ms } else { now_ms + backoff_ms / 2 + jitter % (backoff_ms / 2 + 1) };
 
         let Some(stewarded) = self.stewarded.get_mut(app) else { return };
-        stewarded.waiting.insert(service.to_string(), Waiting { count, tries, again_ms, rank, reasons, hold });
+        let retry = Retry::Failed { asked_ms: None };
+        stewarded.waiting.insert(service.to_string(), Waiting { count, tries, again_ms, retry, rank, reasons, hold });
         self.timers.schedule(app, again_ms);
         self.waits(app);
+        self.note_failed_attempt(now_ms, tries);
     }
 }
 

@@ -19,7 +19,10 @@ impl Steward {
             let has_volumes = |service: &ServiceSpec| service.container.mounts.has_named();
             if is_meant && env.state.documents().get(app).is_some_and(|one| one.spec.services.values().any(has_volumes))
             {
-                stewarded.waiting.values_mut().for_each(|waiting| waiting.again_ms = waiting.again_ms.min(now));
+                for waiting in stewarded.waiting.values_mut() {
+                    waiting.wake();
+                    waiting.again_ms = waiting.again_ms.min(now);
+                }
                 self.timers.schedule(app, now);
             }
         }

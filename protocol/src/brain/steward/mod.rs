@@ -5,6 +5,7 @@
 //! - `service_state`: tracks rollouts and schedules between plans, and rolls failed rollouts back.
 //! - `pacing`, `round`: limit the time that reconciliation takes, overall and in one tick.
 //! - `auctions`: solicits bids and decides auctions.
+//! - `dormancy`: suspends the retries of services that fit nowhere, until something changes.
 //! - `far_bids`: waits for the bids of far machines.
 //! - `awards`: sends awards and tracks them until their claims arrive.
 //! - `confinement`: selects the awards whose claims stay out of the ledger.
@@ -42,6 +43,7 @@ mod batching;
 mod confinement;
 mod dependencies;
 mod disk;
+mod dormancy;
 mod explain;
 mod failovers;
 mod far_bids;
@@ -79,6 +81,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rialto_primitives::Backoff;
 
+use self::dormancy::{Dormancy, Retry};
 use self::migration::Migration;
 use self::pacing::{Lanes, Place, StopQuota};
 use self::service_state::{ServiceState, inherit_service_states};
@@ -139,6 +142,7 @@ pub(crate) struct Steward {
     task_ended: bool,
     /// Apps with pending services. It may still contain apps that no longer have any.
     waits: BTreeSet<AppId>,
+    dormancy: Dormancy,
     /// Apps that arrived by anti-entropy in this tick. Their claims may still be in transit.
     synced: BTreeSet<AppId>,
     /// Apps with a gang that is complete except that this machine's own claims are not durable yet.
@@ -213,7 +217,9 @@ struct StewardedApp {
 pub(crate) struct Waiting {
     pub(crate) count: u32,
     pub(crate) tries: u32,
-    pub(crate) again_ms: u64,
+    /// The monotonic end of the back-off, in ms.
+    again_ms: u64,
+    retry: Retry,
     /// The position in the queue of pending services.
     pub(crate) rank: Rank,
     pub(crate) reasons: Vec<String>,
@@ -245,6 +251,7 @@ impl Steward {
 
             task_ended: false,
             waits: BTreeSet::new(),
+            dormancy: Dormancy::default(),
             synced: BTreeSet::new(),
             undurable_gangs: BTreeSet::new(),
             awaiting_volume: BTreeMap::new(),
@@ -263,8 +270,9 @@ impl Steward {
         let awards = self.outstanding.values().map(|out| out.again_ms);
         // Due timers wait for the end of the current round.
         let apps = self.round.deadline().or(self.timers.next());
+        let timers = [apps, self.runs.deadline(), self.dormancy.deadline(), Some(self.sweep_ms)];
 
-        auctions.chain(awards).chain(apps).chain(self.runs.deadline()).chain([self.sweep_ms]).min()
+        auctions.chain(awards).chain(timers.into_iter().flatten()).min()
     }
 
     /// Schedules all apps to be reconciled no later than `ms`.
@@ -290,24 +298,28 @@ impl Steward {
 
     /// Moves up the retries of the first pending apps, because capacity may be free. Tasks end all the time, so that
     /// alone still respects the backoff. `is_hopeful` marks a larger change, such as a new machine, and skips the
-    /// backoff.
+    /// backoff. Only such a change wakes dormant services here, which also renews the reasons that users see.
     fn try_again_soon(&mut self, cx: &Context, is_hopeful: bool) {
         let now = cx.now().ms;
         let Steward { waits, stewarded, timers, .. } = self;
         let mut first: Vec<(Rank, AppId)> = Vec::new();
         waits.retain(|app| {
             let waiting = stewarded.get(app).into_iter().flat_map(|stewarded| stewarded.waiting.values());
-            let rank = waiting.map(|waiting| waiting.rank).min();
-            first.extend(rank.map(|rank| (rank, app.clone())));
-            rank.is_some()
+            let eligible = waiting.clone().filter(|waiting| is_hopeful || !waiting.is_dormant());
+            first.extend(eligible.map(|waiting| waiting.rank).min().map(|rank| (rank, app.clone())));
+            waiting.count() > 0
         });
         first.sort_unstable();
         for (_, app) in first.into_iter().take(16) {
             let waiting = stewarded.get_mut(&app).into_iter().flat_map(|stewarded| stewarded.waiting.values_mut());
-            waiting.for_each(|waiting| {
-                waiting.again_ms =
-                    if is_hopeful { waiting.again_ms.min(now + 100).max(now) } else { waiting.soon(now) };
-            });
+            for waiting in waiting {
+                if is_hopeful {
+                    waiting.wake();
+                    waiting.again_ms = waiting.again_ms.min(now + 100).max(now);
+                } else {
+                    waiting.again_ms = waiting.soon(now);
+                }
+            }
             timers.schedule(&app, now);
         }
     }
@@ -340,6 +352,7 @@ impl Steward {
                 }
             }
             // A machine that joined, left or was lost affects every plan.
+            self.review_dormancy_soon(env.cx.now().ms);
             self.schedule_all(env.cx.now().ms);
         }
         let synced = std::mem::take(&mut self.synced);
@@ -358,6 +371,7 @@ impl Steward {
         }
         if self.sweep_ms <= env.cx.now().ms {
             self.sweep_ms = env.cx.now().ms + SWEEP_MS;
+            self.review_dormancy_soon(env.cx.now().ms);
             self.schedule_all(env.cx.now().ms);
             self.remove_old_runs(env, retention);
             retention.expire_evictions(env);
@@ -370,6 +384,7 @@ impl Steward {
         if env.cx.is_deferring() {
             return;
         }
+        self.review_dormancy(env);
         if self.round.is_complete() {
             let timer_ms = self.timers.next();
             let mut due = self.timers.take_due(env.cx.now().ms);
@@ -462,6 +477,7 @@ impl Steward {
     pub(super) fn observe(&mut self, env: &mut Env, applied: &Applied) {
         self.task_ended |= applied.claims().iter().any(ClaimChange::frees_resources);
         applied.claims().iter().for_each(|change| self.note_duration(change));
+        self.watch_for_room(env, applied);
         match applied {
             Applied::Document { app, is_old: true, .. } => drop(self.synced.insert(app.clone())),
             Applied::Secret => self.retry_failed_preparations(env.cx.now().ms),

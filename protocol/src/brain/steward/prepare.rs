@@ -163,6 +163,13 @@ impl Preparation {
     }
 }
 
+impl super::StewardedApp {
+    /// Whether a service's rollout waits for room for its new tasks.
+    pub(super) fn is_crowded(&self, service: &str) -> bool {
+        self.preparations.get(service).is_some_and(|preparations| preparations.crowded_since.is_some())
+    }
+}
+
 impl Steward {
     /// Shortens the back-off of failed preparations, because a secret has changed and may have been the cause.
     pub(in crate::brain) fn retry_failed_preparations(&mut self, now_ms: u64) {

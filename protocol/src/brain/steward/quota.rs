@@ -25,7 +25,7 @@ use crate::wire::Message;
 use crate::wire::market::{DeclineReason, Slot, Solicit};
 
 /// How long tasks wait before they preempt for fair share, in ms. Short tasks end in that time by themselves.
-const SHARE_AFTER_MS: u64 = 5_000;
+pub(super) const SHARE_AFTER_MS: u64 = 5_000;
 /// The maximum number of tasks in one plan, except for a gang.
 const PLANNED_MAX: u32 = 256;
 /// The number of entries in a namespace's queue for which room under the limit is kept.
@@ -441,8 +441,7 @@ pub(super) fn service_spec<'a>(env: &'a Env, app: &AppId, name: &str) -> Option<
     env.state.documents().get(app)?.spec.services.get(name)
 }
 
-/// The maximum back-off after `tries` attempts, in ms. Preemption and room under a limit are noticed only by an
-/// attempt.
+/// The maximum back-off after `tries` attempts, in ms. It applies while the service is not dormant.
 pub(super) fn backoff_cap_ms(env: &Env, app: &AppId, name: &str, tries: u32) -> u64 {
     let (Some(shares), Some(spec)) = (env.shares(), service_spec(env, app, name)) else { return u64::MAX };
     let account = shares.tier(spec.is_spare()).account(&app.namespace);

@@ -190,14 +190,27 @@ impl Steward {
             stewarded.waited.remove(name);
             return;
         }
-        if let Some(waiting) = stewarded.waiting.get(name)
-            && env.cx.now().ms < waiting.again_ms
-        {
-            return self.timers.schedule(app, waiting.again_ms);
+
+        let service = spec.services.get(name);
+        if let Some(waiting) = stewarded.waiting.get_mut(name) {
+            let now_ms = env.cx.now().ms;
+            if waiting.is_dormant() {
+                // A service is dormant only for the slots of its last attempt, and only for its current revision.
+                let is_unchanged = to_restore.is_empty() && missing.len().min(SLOTS_MAX) == waiting.count as usize;
+                match service {
+                    Some(service) if is_unchanged => {
+                        let rises_in_ms = waiting.age(service, env.majority_now().wall);
+                        self.timers.schedule(app, now_ms + rises_in_ms);
+                    }
+                    _ => waiting.wake(),
+                }
+            }
+            if now_ms < waiting.due_ms() {
+                return self.timers.schedule(app, waiting.due_ms());
+            }
         }
 
         // While a rollout is paused or cannot begin, lost tasks are restored at their earlier revision.
-        let service = spec.services.get(name);
         if !to_restore.is_empty() {
             to_restore.truncate(SLOTS_MAX);
 

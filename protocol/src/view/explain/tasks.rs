@@ -192,7 +192,7 @@ impl View<'_> {
             && placeless > 0
         {
             let since = time(self.brain.env.majority_now().wall.saturating_sub(waiting.rank.since));
-            let again = time(waiting.again_ms.saturating_sub(self.now.ms));
+            let again = time(waiting.due_ms().saturating_sub(self.now.ms));
             let tries = count(u64::from(waiting.tries) + 1, "time");
             let tasks = count(u64::from(waiting.count), "task");
             said.push(format!(

@@ -35,6 +35,7 @@ impl Steward {
         // Whatever happens to this offer, capacity is free again. A gang backs off, because the capacity may be too
         // little and a retry solicits every machine.
         let now_ms = env.cx.now().ms;
+        waiting.wake();
         waiting.again_ms = if service.gang { waiting.soon(now_ms) } else { now_ms };
         let rank = waiting.rank;
 

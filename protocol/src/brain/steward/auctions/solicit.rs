@@ -10,6 +10,7 @@ use crate::brain::gossip::every_ms;
 use crate::brain::rules::holds::Holds;
 use crate::brain::rules::{self, HOST_IMAGE};
 use crate::brain::steward::Steward;
+use crate::brain::steward::dormancy::unpreemptible;
 use crate::brain::steward::penalties::data_holders;
 use crate::brain::steward::plan::former_of;
 use crate::brain::steward::sidecars::fixed_machines;
@@ -21,7 +22,6 @@ use crate::market::reasons::FilterReason;
 use crate::model::rank::Rank;
 use crate::model::{Resources, ServiceSpec};
 use crate::placement::mix::Mix;
-use crate::placement::preemption::outranks;
 use crate::placement::score::Demand;
 use crate::placement::spread::SpreadCounts;
 use crate::wire::Message;
@@ -312,17 +312,9 @@ fn describe_blocker(reason: FilterReason, service: &ServiceSpec) -> Option<Strin
 fn preemption_candidates(env: &mut Env, request: &PlacementRequest<'_>, candidates: &[Candidate]) -> Vec<PeerId> {
     let PlacementRequest { app, service, need, .. } = *request;
     let index = env.state.index();
-    // Most work that waits outranks nothing, and then no claim has to be read.
-    let has_outranked = index.has_outranked(&app.namespace, service.priority);
     let fits_after_preemption = |peer: &PeerId| {
-        let mut used = index.used(peer).relevant_to(need);
-        if has_outranked {
-            for claim in index.claims_of(peer) {
-                if !claim.state.has_ended() && outranks(&app.namespace, service.priority, claim) {
-                    used.sub(&claim.need);
-                }
-            }
-        }
+        let total = index.used(peer).relevant_to(need);
+        let used = unpreemptible(env, peer, total, &app.namespace, service.priority);
         index.machines.get(peer).is_some_and(|machine| machine.capacity.copies(&used, need, 1) > 0)
     };
     let full = candidates.iter().filter(|candidate| candidate.fits == 0);

@@ -2,6 +2,7 @@
 //! machines that do not come free.
 //!
 //! An app has at most one hold. It is reviewed when the app is reconciled, which each retry of a pending service causes.
+//! A dormant service has no retries, so it is reviewed when it begins to starve, and after changes.
 //!
 //! - `machines`: chooses the machines.
 //! - `quota`: applies the namespace's limit and fair share.
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use rialto_primitives::Backoff;
 
 use self::machines::Choice;
-use super::{Steward, StewardedApp};
+use super::{Steward, StewardedApp, Waiting};
 use crate::base::codec::encode;
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::context::Urgency;
@@ -62,6 +63,14 @@ pub(super) struct Holding {
     services: BTreeMap<String, Starvation>,
 }
 
+impl Holding {
+    /// The time of the next review, if a service was refused a hold before the change at `changed_ms`.
+    pub(super) fn next_review_ms(&self, service: &str, changed_ms: u64) -> Option<u64> {
+        let state = self.services.get(service)?;
+        (state.refusal.is_some() && !state.is_still_refused(changed_ms)).then_some(self.review_ms)
+    }
+}
+
 /// The recent history of a pending service. Times are monotonic and in ms, unless stated otherwise.
 #[derive(Debug, Default)]
 struct Starvation {
@@ -75,9 +84,15 @@ struct Starvation {
     /// No room under the limit is gathered for it before this time.
     paused_ms: u64,
     refusal: Option<NoHold>,
+    reviewed_ms: u64,
 }
 
 impl Starvation {
+    /// Whether the last review refused a hold after the change at `changed_ms`, for a reason that time does not remove.
+    fn is_still_refused(&self, changed_ms: u64) -> bool {
+        self.refusal.is_some_and(|refusal| refusal != NoHold::Stalled) && changed_ms < self.reviewed_ms
+    }
+
     /// Notes the state of the hold. Returns whether it has stalled, and then avoids the machines that are to blame.
     fn has_stalled(&mut self, env: &Env, choice: &Choice, current: Option<&HoldRecord>) -> bool {
         let (now, machines) = (env.cx.now().ms, &choice.record.machines);
@@ -109,7 +124,8 @@ impl StewardedApp {
             let began = own.map_or(waiting.rank.since, |record| record.since);
             let placed = self.holding.services.get(name).and_then(|state| state.placed);
             let (since, goes_on) = placed.filter(|(at, _)| *at >= began).unwrap_or((began, own.is_some()));
-            if goes_on || wall.saturating_sub(since) >= HOLD_AFTER_MS && waiting.tries >= TRIES_MIN {
+            let has_tried = waiting.tries >= TRIES_MIN || waiting.is_dormant();
+            if goes_on || wall.saturating_sub(since) >= HOLD_AFTER_MS && has_tried {
                 starving.push((since, name.clone()));
             }
         }
@@ -173,6 +189,27 @@ impl Steward {
             return;
         }
         holding.services.retain(|name, _| waiting.contains_key(name));
+
+        // No retry marks the moment at which a dormant service begins to starve.
+        for (name, waiting) in waiting.iter().filter(|(_, waiting)| waiting.is_dormant()) {
+            let placed_at = holding.services.get(name).and_then(|state| state.placed).map_or(0, |(at, _)| at);
+            let starves_at = waiting.rank.since.max(placed_at).saturating_add(HOLD_AFTER_MS);
+            let left_ms = starves_at.saturating_sub(env.majority_now().wall);
+            if left_ms > 0 {
+                holding.review_ms = holding.review_ms.min(now + left_ms);
+                self.timers.schedule(app, now + left_ms);
+            }
+        }
+
+        // A review reads every claim, so it is not repeated while nothing changes.
+        let is_settled = |(name, waiting): (&String, &Waiting)| {
+            let is_refused = |state: &Starvation| state.is_still_refused(self.dormancy.changed_ms);
+            waiting.is_dormant() && holding.services.get(name).is_some_and(is_refused)
+        };
+        if current.is_none() && waiting.iter().all(is_settled) {
+            return;
+        }
+
         if now < holding.review_ms && current.is_none_or(|own| waiting.contains_key(&own.service)) {
             return;
         }
@@ -193,6 +230,7 @@ impl Steward {
                 true => Err(NoHold::Stalled),
                 false => Ok(choice.record),
             });
+            state.reviewed_ms = now;
             state.refusal = choice.as_ref().err().copied();
             next = choice.ok();
             if next.is_some() {

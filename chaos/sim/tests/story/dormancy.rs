@@ -1,0 +1,100 @@
+//! Tests that pending work causes no auctions while nothing changes, and starts soon after something does.
+
+use std::cell::Cell;
+
+use rialto_protocol::model::ServiceSpec;
+use rialto_protocol::model::namespace::Quota;
+use rialto_protocol::model::resources::CPU_MILLIS;
+use rialto_protocol::wire::Message;
+use rialto_sim::test_cluster::{TestCluster, service};
+
+/// Three machines that `filler` fills with twelve tasks.
+fn full_cluster() -> TestCluster {
+    let mut cluster = TestCluster::new(1, 3);
+    cluster.deploy("filler", vec![("web", service(12, 1_000))]);
+    cluster.wait("the machines to be full", 10_000, |cluster| cluster.running("filler") == 12);
+    cluster
+}
+
+fn deploy_many(cluster: &mut TestCluster, apps: usize, spec: &ServiceSpec) {
+    for nth in 0..apps {
+        cluster.deploy(&format!("waits{nth}"), vec![("web", spec.clone())]);
+        cluster.run(20);
+    }
+    cluster.run(10_000);
+}
+
+/// Runs the cluster, and counts the solicitations that cross the network.
+fn solicitations(cluster: &mut TestCluster, ms: u64) -> usize {
+    thread_local!(static SENT: Cell<usize> = const { Cell::new(0) });
+
+    // The filter sees every message, and loses none.
+    cluster.world.network.loses = Some(|message| {
+        SENT.set(SENT.get() + usize::from(matches!(message, Message::Solicit(_))));
+        false
+    });
+    cluster.run(ms);
+
+    cluster.world.network.loses = None;
+    SENT.take()
+}
+
+#[test]
+fn a_quiet_full_cluster_holds_no_auctions_and_the_end_of_a_task_wakes_few_apps() {
+    let mut cluster = full_cluster();
+    cluster.deploy("gang", vec![("work", ServiceSpec { gang: true, ..service(4, 1_000) })]);
+    assert!(solicitations(&mut cluster, 1_000) > 0, "new work is auctioned");
+    cluster.deploy("huge", vec![("web", service(1, 9_000))]);
+    deploy_many(&mut cluster, 40, &service(1, 1_000));
+    assert_eq!(solicitations(&mut cluster, 40_000), 0);
+
+    cluster.scale("filler", 11);
+    let sent = solicitations(&mut cluster, 5_000);
+    assert_eq!(cluster.running("waits0"), 1, "the oldest task that fits");
+
+    // An auction asks the two other machines, and 42 apps were waiting.
+    assert!(sent / 2 < 42 / 2, "{sent} solicitations");
+}
+
+#[test]
+fn a_small_task_behind_more_large_ones_than_get_offers_is_woken() {
+    let mut cluster = full_cluster();
+    deploy_many(&mut cluster, 70, &service(1, 4_000));
+    cluster.deploy("small", vec![("web", service(1, 1_000))]);
+    cluster.run(5_000);
+    assert_eq!(solicitations(&mut cluster, 10_000), 0);
+
+    cluster.scale("filler", 11);
+    cluster.wait("the end of a task", 15_000, |cluster| cluster.all()["filler"] == 11);
+    cluster.wait("the small task", 1_000, |cluster| cluster.all().contains_key("small"));
+}
+
+#[test]
+fn a_new_spec_wakes_a_dormant_service() {
+    let mut cluster = TestCluster::new(1, 3);
+    deploy_many(&mut cluster, 1, &service(1, 9_000));
+    assert_eq!(solicitations(&mut cluster, 15_000), 0);
+
+    cluster.deploy("waits0", vec![("web", service(1, 1_000))]);
+    cluster.wait("the smaller task", 3_000, |cluster| cluster.running("waits0") == 1);
+}
+
+#[test]
+fn a_higher_limit_wakes_every_app_that_it_admits() {
+    let limit = |millis| {
+        let mut quota = Quota::default();
+        quota.limit.set(CPU_MILLIS, millis);
+        quota
+    };
+    let mut cluster = TestCluster::new(1, 1);
+    cluster.set_quota("team", limit(100));
+    for nth in 0..30 {
+        cluster.deploy_in("team", &format!("app{nth}"), vec![("web", service(1, 100))]);
+        cluster.run(20);
+    }
+    cluster.run(15_000);
+    assert_eq!(cluster.running_in("team"), 1);
+
+    cluster.set_quota("team", limit(3_000));
+    cluster.wait("all apps", 5_000, |cluster| cluster.running_in("team") == 30);
+}
