@@ -24,6 +24,12 @@ fn deploy_many(cluster: &mut TestCluster, apps: usize, spec: &ServiceSpec) {
     cluster.run(10_000);
 }
 
+fn limit(cpu_millis: u64) -> Quota {
+    let mut quota = Quota::default();
+    quota.limit.set(CPU_MILLIS, cpu_millis);
+    quota
+}
+
 /// Runs the cluster, and counts the solicitations that cross the network.
 fn solicitations(cluster: &mut TestCluster, ms: u64) -> usize {
     thread_local!(static SENT: Cell<usize> = const { Cell::new(0) });
@@ -81,11 +87,6 @@ fn a_new_spec_wakes_a_dormant_service() {
 
 #[test]
 fn a_higher_limit_wakes_every_app_that_it_admits() {
-    let limit = |millis| {
-        let mut quota = Quota::default();
-        quota.limit.set(CPU_MILLIS, millis);
-        quota
-    };
     let mut cluster = TestCluster::new(1, 1);
     cluster.set_quota("team", limit(100));
     for nth in 0..30 {
@@ -97,4 +98,21 @@ fn a_higher_limit_wakes_every_app_that_it_admits() {
 
     cluster.set_quota("team", limit(3_000));
     cluster.wait("all apps", 5_000, |cluster| cluster.running_in("team") == 30);
+}
+
+#[test]
+fn a_higher_limit_in_a_full_cluster_shows_pools_all_the_work_that_it_admits() {
+    let mut cluster = TestCluster::new(1, 1);
+    cluster.set_quota("team", limit(4_000));
+    cluster.deploy_in("team", "filler", vec![("web", service(4, 1_000))]);
+    cluster.wait("the machine to be full", 10_000, |cluster| cluster.running_in("team") == 4);
+    for nth in 0..30 {
+        cluster.deploy_in("team", &format!("app{nth}"), vec![("web", service(1, 100))]);
+        cluster.run(20);
+    }
+    cluster.run(15_000);
+    assert_eq!(cluster.view(0).pending_work().len(), 0);
+
+    cluster.set_quota("team", limit(16_000));
+    cluster.wait("all apps to need a machine", 30_000, |cluster| cluster.view(0).pending_work().len() == 30);
 }

@@ -349,6 +349,16 @@ impl Steward {
         }
 
         let is_held = self.quota_hold(env, service, None, least).is_some();
+
+        // Only an attempt records whether a service waits for a quota. Pools and spare tasks act on that record.
+        let is_record_outdated = match waiting.hold {
+            Some(_) => !is_held && self.quota_hold(env, service, Some(waiting.rank), least).is_none(),
+            None => is_held && !hosts.is_empty(),
+        };
+        if is_record_outdated {
+            return false;
+        }
+
         if !is_held && room >= u64::from(least) {
             return false;
         }
