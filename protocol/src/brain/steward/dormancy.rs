@@ -19,9 +19,10 @@ use crate::brain::env::Env;
 use crate::brain::rules;
 use crate::brain::rules::holds::Holds;
 use crate::brain::state::Applied;
+use crate::model::app::registry_of;
 use crate::model::hold::HoldRecord;
 use crate::model::rank::Rank;
-use crate::model::{Mode, Resources, ServiceSpec};
+use crate::model::{Mode, Resources, ServiceRef, ServiceSpec};
 use crate::placement::preemption::outranks;
 use crate::wire::market::{DeclineReason, full};
 
@@ -69,7 +70,14 @@ impl Dormancy {
     }
 
     /// How long a decline, in an auction that began at `asked_ms`, still predicts the machine's next response.
-    fn refusal(&self, machine: &PeerId, reason: &DeclineReason, asked_ms: u64) -> Refusal {
+    fn refusal(
+        &self,
+        env: &Env,
+        service: (&AppId, &str, &ServiceSpec),
+        machine: &PeerId,
+        reason: &DeclineReason,
+        asked_ms: u64,
+    ) -> Refusal {
         if asked_ms < self.reconfigured_ms + SPREAD_MS {
             return Refusal::Void;
         }
@@ -78,13 +86,34 @@ impl Dormancy {
             DeclineReason::Queued => Refusal::Void,
             DeclineReason::Full(what) if matches!(what.as_str(), full::RESERVED | full::START_RATE) => Refusal::Void,
             DeclineReason::Apart(_) if self.freed_ms.get(machine).is_some_and(|ms| *ms >= asked_ms) => Refusal::Void,
-            DeclineReason::Apart(_)
-            | DeclineReason::TooSmall(_)
-            | DeclineReason::Forbidden(_)
-            | DeclineReason::Policy(_)
-            | DeclineReason::NoImage(_) => Refusal::Stands,
+            _ if shows_cause(env, service, machine, reason) => Refusal::Stands,
             _ => Refusal::Unseen,
         }
+    }
+}
+
+/// Whether the ledger shows the cause of a decline, and will therefore show its end. A machine also declines because of
+/// an open bid, or because it lacks a record. Sizes and policies are left out, since every review checks them itself.
+fn shows_cause(
+    env: &Env,
+    (app, name, spec): (&AppId, &str, &ServiceSpec),
+    machine: &PeerId,
+    reason: &DeclineReason,
+) -> bool {
+    let index = env.state.index();
+    match reason {
+        DeclineReason::NoImage(_) => {
+            let has_copy = index.copies_of(&app.namespace, &spec.image).next().is_some();
+            let is_obtainable = has_copy || registry_of(&spec.image).is_some();
+            !is_obtainable || rules::stranded_image(env, app, name).is_some()
+        }
+        DeclineReason::Apart(other) => {
+            let Some(other) = ServiceRef::read(&app.name, other) else { return false };
+            let Some(other_app) = env.state.app_named(&app.namespace, &other.app) else { return false };
+            let mut entries = index.slots(other_app, &other.service).into_iter().flat_map(|all| all.values()).flatten();
+            entries.any(|entry| entry.owner == *machine && !entry.claim.state.has_ended())
+        }
+        _ => false,
     }
 }
 
@@ -306,7 +335,7 @@ impl Steward {
         let declines = stewarded.answers.get(name).map(|answers| &answers.declines);
         let refusal_of = |peer: &PeerId| {
             let reason = declines?.get(peer)?;
-            Some((self.dormancy.refusal(peer, reason, asked_ms?), reason))
+            Some((self.dormancy.refusal(env, service, peer, reason, asked_ms?), reason))
         };
 
         // A machine looks for an image on all its peers, so those that were not asked would decline too.
@@ -423,4 +452,29 @@ pub(super) fn unpreemptible(
         }
     }
     used
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::brain::test_support::{app, founder};
+
+    #[test]
+    fn a_decline_stands_only_while_the_ledger_shows_its_cause() {
+        let brain = founder();
+        let shop = app("shop");
+        let machine = PeerId([9; 32]);
+        let dormancy = Dormancy::default();
+
+        for (image, reason, expected) in [
+            ("web", DeclineReason::NoImage("web".into()), Refusal::Stands),
+            ("registry.example/web", DeclineReason::NoImage("registry.example/web".into()), Refusal::Unseen),
+            ("web", DeclineReason::Apart("shop/db".into()), Refusal::Unseen),
+            ("web", DeclineReason::Policy("namespace default does not exist".into()), Refusal::Unseen),
+        ] {
+            let spec = ServiceSpec { image: image.into(), ..ServiceSpec::default() };
+            let refusal = dormancy.refusal(&brain.env, (&shop, "web", &spec), &machine, &reason, SPREAD_MS);
+            assert_eq!(refusal, expected, "{reason}");
+        }
+    }
 }
