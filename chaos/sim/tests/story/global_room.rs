@@ -3,8 +3,11 @@
 use rialto_protocol::event::Request;
 use rialto_protocol::model::namespace::Quota;
 use rialto_protocol::model::resources::CPU_MILLIS;
+use rialto_protocol::model::volume::{Named, VolumeMount};
 use rialto_protocol::model::{Mode, ServiceSpec};
 use rialto_sim::test_cluster::{TestCluster, service};
+
+use super::mirrors;
 
 /// The machine that joins late.
 const NEW: usize = 2;
@@ -68,4 +71,29 @@ fn a_global_service_that_cannot_start_gives_its_room_up() {
 
     cluster.wait("the room is released", 60_000, |cluster| cluster.running("web") == 10);
     assert_eq!(cluster.running_in("team"), 2);
+}
+
+#[test]
+fn the_room_is_not_kept_from_a_task_that_returns_to_its_volume() {
+    let mut cluster = mirrors::cluster(1, 3);
+    let mut db = service(1, 3_500);
+    let name = Some(Named::Own("data".into()));
+    db.container.mounts.volumes.push(VolumeMount { path: "/data".into(), name, read_only: false, no_copy: false });
+    cluster.deploy("shop", vec![("db", db)]);
+    cluster.wait("the database runs", 30_000, |cluster| cluster.running("shop") == 1);
+    let home = cluster.by_machine("shop").iter().position(|tasks| *tasks == 1).unwrap();
+    cluster.world.call(home, Request::Drain { on: true }).unwrap().unwrap();
+    cluster.wait("the database stops", 60_000, |cluster| cluster.running("shop") == 0);
+
+    // The quota keeps the global service out of the contest, so only its room could delay the database.
+    let mut quota = Quota::default();
+    quota.limit.set(CPU_MILLIS, 2_000);
+    cluster.set_quota("team", quota);
+    cluster.deploy_in("team", "agent", agent());
+    cluster.wait("the global tasks run", 30_000, |cluster| cluster.running_in("team") == 2);
+
+    // A stopped task keeps a room of its own for five minutes.
+    cluster.run(320_000);
+    cluster.world.call(home, Request::Drain { on: false }).unwrap().unwrap();
+    cluster.wait("the database returns", 45_000, |cluster| cluster.running("shop") == 1);
 }

@@ -12,10 +12,11 @@ use std::collections::BTreeSet;
 
 use super::Agent;
 use super::holds::{keeps_room_here, without_ports};
+use super::tied::has_volume_here;
 use crate::base::ids::AppId;
 use crate::base::injected_bug::OutageBug;
 use crate::brain::env::Env;
-use crate::model::{Mode, Resources, ServiceSpec};
+use crate::model::{Mode, Resources, ServiceRef, ServiceSpec};
 use crate::placement::preemption::PREEMPTS_BY;
 
 /// How long the room is kept, in ms. That leaves time to replace a steward that has just failed.
@@ -78,6 +79,13 @@ impl Agent {
         // Global services must not wait for each other, and a task that restarts was here first.
         let rival = env.state.desired_service(app, service);
         if rival.is_some_and(|rival| rival.mode == Mode::Global) || keeps_room_here(env, app, service) {
+            return kept;
+        }
+
+        // A service that returns to its volume can run nowhere else either, so the queue decides between them.
+        let own = ServiceRef { app: app.name.clone(), service: service.to_string() };
+        let is_absent = self.bidder.tasks_of(&app.namespace, &own) == 0;
+        if is_absent && rival.is_some_and(|rival| has_volume_here(env, app, service, rival)) {
             return kept;
         }
 

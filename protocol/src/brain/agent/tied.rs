@@ -70,15 +70,17 @@ fn is_tied_here(env: &Env, app: &AppId, service: &str) -> bool {
     let Some(spec) = env.state.desired_service(app, service).filter(|spec| !spec.gang && !spec.is_spare()) else {
         return false;
     };
+    spec.mode == Mode::Global || has_volume_here(env, app, service, spec) || matches_only_here(env, spec)
+}
+
+/// Whether this machine holds a volume that a task of the service needs.
+pub(super) fn has_volume_here(env: &Env, app: &AppId, service: &str, spec: &ServiceSpec) -> bool {
     let is_here = |(name, _): (String, bool)| volumes::holder(env, &name).is_some_and(|(peer, _)| peer == env.cx.me());
     let has_replica_here = || {
         let is_home = |slot: &String| rules::replica_home(env, (app, service, spec), slot) == Some(env.cx.me());
         spec.container.mounts.has_per_replica() && rules::wanted_slots(env, app, service, spec).iter().any(is_home)
     };
-    spec.mode == Mode::Global
-        || spec.container.mounts.names(app).any(is_here)
-        || has_replica_here()
-        || matches_only_here(env, spec)
+    spec.container.mounts.names(app).any(is_here) || has_replica_here()
 }
 
 fn matches_only_here(env: &Env, spec: &ServiceSpec) -> bool {
