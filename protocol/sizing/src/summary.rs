@@ -47,7 +47,7 @@ impl Summary {
     }
 
     /// The most bytes that a task had when it was killed for memory.
-    pub(crate) fn killed_with(&self) -> Option<u64> {
+    pub fn killed_with(&self) -> Option<u64> {
         self.kills.values().copied().max()
     }
 

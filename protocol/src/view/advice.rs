@@ -11,6 +11,8 @@ use crate::model::auto_resources::with_headroom;
 use crate::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use crate::model::{AppSpec, Claim, Mode, Resources};
 
+const KILLED: &str = "a task was killed for memory";
+
 /// An [`Advice`] whose machines are not counted yet. Counting can take too long for the brain's thread.
 #[derive(Debug, Default)]
 pub struct AdviceDraft {
@@ -82,7 +84,14 @@ impl View<'_> {
         }
         row.automatic = service.auto_resources().is_some();
         row.remarks.extend(row.automatic.then(|| "sized automatically".into()));
-        let Some(advised) = self.brain.state().recommendation(app, name, wall_ms) else { return row };
+
+        let Some(advised) = self.brain.state().recommendation(app, name, wall_ms) else {
+            // A task that is killed during its start may never be measured.
+            if self.brain.state().killed_with(app, name, wall_ms).is_some() {
+                row.remarks.push(KILLED.into());
+            }
+            return row;
+        };
         (row.observed_ms, row.provisional) = (advised.observed_ms, advised.is_provisional());
         row.used.set(MEMORY_BYTES, advised.used.memory_bytes);
         if advised.has_cpu() {
@@ -115,7 +124,7 @@ impl View<'_> {
         }
 
         if advised.killed_with.is_some() {
-            row.remarks.push("a task was killed for memory".into());
+            row.remarks.push(KILLED.into());
         }
         row
     }

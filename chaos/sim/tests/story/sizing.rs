@@ -142,6 +142,18 @@ fn advice_remembers_a_kill_of_a_task_or_of_one_process() {
 }
 
 #[test]
+fn advice_names_a_kill_before_the_first_measurement() {
+    let mut cluster = TestCluster::with_capacity(7, 1, &Resources::of(4_000, 4_096 * MIB));
+    cluster.world.set_usage(APP, "web", |_, _| Usage::new(100, 400 * MIB));
+    cluster.deploy(APP, vec![("web", ServiceSpec { limits: Resources::of(0, 200 * MIB), ..service(1, 500) })]);
+    cluster.run(60_000);
+
+    let row = advice(&cluster, 0).services.remove(0);
+    assert!(row.used.0.is_empty(), "{:?}", row.used);
+    assert_eq!(row.remarks, ["a task was killed for memory"]);
+}
+
+#[test]
 fn steady_use_writes_nothing() {
     let mut cluster = measured(3, 3, service(3, 500));
     cluster

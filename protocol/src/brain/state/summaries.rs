@@ -36,4 +36,9 @@ impl State {
     pub(crate) fn recommendation(&self, app: &AppId, service: &str, wall_ms: u64) -> Option<Recommendation> {
         self.index.summaries.merged(&(app.clone(), service.into()), wall_ms).recommend_so_far(wall_ms)
     }
+
+    /// The most bytes that a task of a service had when it was killed for memory. It is known without any measurement.
+    pub(crate) fn killed_with(&self, app: &AppId, service: &str, wall_ms: u64) -> Option<u64> {
+        self.index.summaries.merged(&(app.clone(), service.into()), wall_ms).killed_with()
+    }
 }
