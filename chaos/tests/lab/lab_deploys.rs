@@ -33,7 +33,8 @@ fn a_refused_command_changes_nothing() {
     fs::write(shop.join("data/file"), "data").unwrap();
     fs::write(shop.join("key"), "old").unwrap();
     let first = format!("services: {{store: {{{IDLE}, ports: ['8000:80']}}}}");
-    run(&lab, "one/docker", &first, &["deploy", "--detach"]).ok().unwrap();
+    // The history shows the result of each deploy, so both must have ended before it is compared.
+    run(&lab, "one/docker", &first, &["deploy"]).ok().unwrap();
     expect(&run(&lab, "shop", &web("ports: ['8001:80']"), &["deploy"]), 0, "updated secret shop/key");
 
     let state = || {
