@@ -8,8 +8,9 @@ use serde_json::Value;
 
 use crate::{TIMEOUT, app_file, exactly, live, require_lab, three, three_with_web};
 
+/// Timed, because the replicas spread over all machines only if every bid arrives before the auction closes.
 #[test]
-fn an_app_is_deployed_scaled_stopped_and_removed_at_any_peer() {
+fn timed_an_app_is_deployed_scaled_stopped_and_removed_at_any_peer() {
     let Some(lab) = three_with_web() else { return };
 
     // All peers list the tasks, which are spread over the machines.
