@@ -144,7 +144,9 @@ fn a_deploy_exits_by_its_result_and_any_peer_has_that_result() {
     let last_good = run(&lab, "shop", &web("exec sleep 3601", "pause"), &["deploy"]).ok().unwrap();
     expect(&lab.machine(0).cli(&["wait", "--change", change_of(&overtaken)]).unwrap(), 1, "was superseded");
 
-    let failed = run(&lab, "shop", &web("echo no database; sleep 1; exit 3", "pause"), &["deploy"]);
+    // The crash must fall within the monitoring period, also on a busy machine. It ends that period early.
+    let crashing = web("echo no database; sleep 1; exit 3", "pause").replace("monitor: 2s", "monitor: 20s");
+    let failed = run(&lab, "shop", &crashing, &["deploy"]);
     expect(&failed, 1, "  | no database");
     expect(&failed, 1, "serving now: web has ");
     expect(&failed, 1, &format!("`rialto rollback shop --revision {}`", &change_of(&last_good)[22..]));
