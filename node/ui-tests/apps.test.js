@@ -95,6 +95,8 @@ test("a deployer fixes an error, deploys a directory, promotes an update and rol
     .getByText(/^in \d+/)
     .waitFor();
   await runs(1);
+  // A rollback waits for no canary, but only if the version that it restores has succeeded.
+  await until(async () => /deploy\s+succeeded/.test(await cli("history", "shop")));
 
   await follow(page, "Update");
   await editor.fill((await editor.inputValue()).replace('VERSION: "1"', 'VERSION: "2"'));
@@ -117,7 +119,6 @@ test("a deployer fixes an error, deploys a directory, promotes an update and rol
   await press(page, "Roll back to this revision");
   await page.getByRole("dialog").getByText("2 tasks restart").waitFor();
   await confirm(page, "Roll back");
-  await press(page, "Promote");
   await runs(1);
 });
 
