@@ -129,11 +129,14 @@ fn a_deploy_exits_by_its_result_and_any_peer_has_that_result() {
         let keys = format!("command: [sh, -c, '{script}'], stop_grace_period: 0s, deploy: {{update_config: {update}}}");
         format!("services: {{web: {{image: host, {keys}}}}}")
     };
+    // A crash must fall within the monitoring period, also on a busy machine. It ends that period early.
+    let crashing = |script: &str, on_failure: &str| web(script, on_failure).replace("monitor: 2s", "monitor: 20s");
+
     let good = run(&lab, "shop", &web("exec sleep 3600", "rollback"), &["deploy", "--detach"]);
     let result: Value = other.json(&["wait", "--change", change_of(&good)]).unwrap();
     assert_eq!((result["state"].as_str(), result["recorded"].as_bool()), (Some("succeeded"), Some(true)));
 
-    let undone = run(&lab, "shop", &web("exit 3", "rollback"), &["deploy"]);
+    let undone = run(&lab, "shop", &crashing("exit 3", "rollback"), &["deploy"]);
     expect(&undone, 1, "was rolled back");
     expect(&other.cli(&["wait", "--change", change_of(&undone)]).unwrap(), 1, "was rolled back");
     wait_for_output("the result", other, &["history", "shop"], |output| output.stdout.contains("rolled back"));
@@ -144,9 +147,7 @@ fn a_deploy_exits_by_its_result_and_any_peer_has_that_result() {
     let last_good = run(&lab, "shop", &web("exec sleep 3601", "pause"), &["deploy"]).ok().unwrap();
     expect(&lab.machine(0).cli(&["wait", "--change", change_of(&overtaken)]).unwrap(), 1, "was superseded");
 
-    // The crash must fall within the monitoring period, also on a busy machine. It ends that period early.
-    let crashing = web("echo no database; sleep 1; exit 3", "pause").replace("monitor: 2s", "monitor: 20s");
-    let failed = run(&lab, "shop", &crashing, &["deploy"]);
+    let failed = run(&lab, "shop", &crashing("echo no database; sleep 1; exit 3", "pause"), &["deploy"]);
     expect(&failed, 1, "  | no database");
     expect(&failed, 1, "serving now: web has ");
     expect(&failed, 1, &format!("`rialto rollback shop --revision {}`", &change_of(&last_good)[22..]));
