@@ -40,8 +40,9 @@ fn exec_cp_stats_and_port_work_from_every_machine() {
         .unwrap();
     };
     wait_for(1, "unhealthy");
-    // An unhealthy task does not count as up, and the deploy reports the reason.
-    let late = lab.machine(0).cli(&["deploy", "-f", file, "--app", "hands", "--timeout", "1s"]).unwrap();
+    // An unhealthy task does not count as up, and the deploy reports the reason. The timeout must let the first result
+    // arrive on a busy machine, and end before the task's health fails the deploy.
+    let late = lab.machine(0).cli(&["deploy", "-f", file, "--app", "hands", "--timeout", "3s"]).unwrap();
     assert_eq!(late.code, 6, "{late:?}");
     let why = "health check failed: the command exited with code 1";
     assert!(late.stderr.contains(why), "{late:?}");
