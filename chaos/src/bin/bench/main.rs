@@ -10,6 +10,7 @@ mod exits;
 mod failover;
 mod forwarding;
 mod frameworks;
+mod full;
 mod graph;
 mod grep;
 mod history;
@@ -84,6 +85,7 @@ const PARTS: &[&str] = &[
     "namespaces",
     "reclaim",
     "holds",
+    "full",
     "spare",
     "spare-no-unit",
     "surges",
@@ -302,6 +304,14 @@ fn main() -> Result<()> {
     }
     if arguments.wants("holds") {
         holds::measure(&mut results, arguments.samples(1, 3))?;
+    }
+    if arguments.wants("full") {
+        let size = full::Size {
+            running: arguments.samples(100, 800),
+            waiting: arguments.samples(200, 2_000),
+            arriving: arguments.samples(50, 500),
+        };
+        full::measure(&mut results, arguments.equip(Lab::new(full::PEERS)?)?, size, arguments.samples(3, 15))?;
     }
     if arguments.wants("pool") {
         pool::measure(&mut results, arguments.samples(30, 1) as u64)?;
