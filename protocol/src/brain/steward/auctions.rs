@@ -163,13 +163,17 @@ impl Steward {
         counts
     }
 
-    /// Handles each auction whose deadline has passed: waits longer, asks more machines, or decides it.
+    /// Handles each auction whose deadline has passed: waits longer, asks more machines, or decides it. The oldest
+    /// come first, and those beyond the budget stay due.
     pub(super) fn decide_auctions(&mut self, env: &mut Env, journals: &mut Journals) {
         let now_ms = env.cx.now().ms;
         let due: Vec<u64> =
             self.auctions.iter().filter(|(_, auction)| auction.deadline_ms <= now_ms).map(|(id, _)| *id).collect();
 
         for id in due {
+            if !self.round.admit_auction(now_ms) {
+                break;
+            }
             let Some(mut auction) = self.auctions.remove(&id) else { continue };
 
             if let Some(until_ms) = self.extended_deadline(env, &auction, now_ms) {

@@ -266,7 +266,7 @@ impl Steward {
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {
-        let auctions = self.auctions.values().map(|auction| auction.deadline_ms);
+        let auctions = self.auctions.values().map(|auction| self.round.auction_deadline(auction.deadline_ms));
         let awards = self.outstanding.values().map(|out| out.again_ms);
         // Due timers wait for the end of the current round.
         let apps = self.round.deadline().or(self.timers.next());

@@ -5,6 +5,9 @@
 //! its estimate.
 //!
 //! The apps that are due form a *round*. The next round begins only when it is complete, so no app starves.
+//!
+//! Due auctions have a budget too. While some are left over, no app is reconciled. Reconciliation opens auctions, so
+//! their backlog could otherwise grow until the bids expire.
 
 use std::collections::VecDeque;
 
@@ -12,6 +15,8 @@ use crate::base::ids::AppId;
 
 /// Maximum number of reconciliations at one reading of the clock. All ticks of a trigger share that reading.
 const BUDGET: u32 = 32;
+/// Maximum number of due auctions that are handled at one reading of the clock.
+pub(super) const AUCTIONS_BUDGET: u32 = 64;
 
 /// The apps that are due and have not been reconciled yet.
 #[derive(Debug, Default)]
@@ -21,9 +26,10 @@ pub(super) struct Round {
     began_ms: u64,
     /// When its first app became due, in monotonic ms.
     due_ms: u64,
-    /// The monotonic time to which `spent` applies, in ms.
+    /// The monotonic time to which `spent` and `auctions_spent` apply, in ms.
     budget_ms: u64,
     spent: u32,
+    auctions_spent: u32,
 }
 
 impl Round {
@@ -50,10 +56,7 @@ impl Round {
 
     /// Takes the next app, unless the budget is spent.
     pub(super) fn take(&mut self, now_ms: u64) -> Option<AppId> {
-        if now_ms != self.budget_ms {
-            self.budget_ms = now_ms;
-            self.spent = 0;
-        }
+        self.renew_budget(now_ms);
         if self.spent == BUDGET {
             return None;
         }
@@ -61,6 +64,31 @@ impl Round {
         let app = self.apps.pop_front()?;
         self.spent += 1;
         Some(app)
+    }
+
+    /// Counts one due auction. Returns false if it must wait for the clock to advance.
+    pub(super) fn admit_auction(&mut self, now_ms: u64) -> bool {
+        self.renew_budget(now_ms);
+        if self.auctions_spent == AUCTIONS_BUDGET {
+            self.spent = BUDGET;
+            return false;
+        }
+
+        self.auctions_spent += 1;
+        true
+    }
+
+    /// When an auction with this deadline can be handled, in monotonic ms.
+    pub(super) fn auction_deadline(&self, deadline_ms: u64) -> u64 {
+        if self.auctions_spent == AUCTIONS_BUDGET { deadline_ms.max(self.budget_ms + 1) } else { deadline_ms }
+    }
+
+    fn renew_budget(&mut self, now_ms: u64) {
+        if now_ms != self.budget_ms {
+            self.budget_ms = now_ms;
+            self.spent = 0;
+            self.auctions_spent = 0;
+        }
     }
 
     /// When an incomplete round continues, in monotonic ms.
@@ -94,6 +122,21 @@ mod tests {
         round.begin(8, Some(8), vec![app("late")]);
         assert_eq!(round.take(8), None, "nor does another round");
         assert_eq!(round.deadline(), Some(9));
+    }
+
+    #[test]
+    fn apps_wait_while_auctions_are_left_over() {
+        let mut round = Round::default();
+        round.begin(7, Some(7), vec![app("a"), app("b")]);
+        assert!((0..AUCTIONS_BUDGET).all(|_| round.admit_auction(7)));
+        assert_eq!(round.take(7), Some(app("a")), "no auction is left over yet");
+
+        assert!(!round.admit_auction(7));
+        assert_eq!(round.take(7), None);
+        assert_eq!((round.auction_deadline(5), round.auction_deadline(9), round.deadline()), (8, 9, Some(8)));
+
+        assert!(round.admit_auction(8));
+        assert_eq!(round.take(8), Some(app("b")));
     }
 
     #[test]

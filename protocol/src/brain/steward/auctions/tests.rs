@@ -5,6 +5,7 @@ use crate::base::ids::{ChangeId, ClaimId, TaskId};
 use crate::base::time::Now;
 use crate::brain::context::Urgency;
 use crate::brain::steward::StewardedApp;
+use crate::brain::steward::round::AUCTIONS_BUDGET;
 use crate::brain::test_support::{app, founder, machine};
 use crate::brain::{Brain, edits};
 use crate::ledger::Edit;
@@ -172,4 +173,26 @@ fn single_run_takes_the_first_bid_unless_it_is_packed_on_gpus() {
         let service = ServiceSpec { reservations, ..ServiceSpec::default() };
         assert_eq!(auction_for(&mut founder(), &service, 1, true).1.alone, alone, "{gpu_milli}");
     }
+}
+
+#[test]
+fn due_auctions_beyond_the_budget_are_decided_when_the_clock_advances() {
+    let mut brain = founder();
+    let now = brain.env.cx.now();
+    let last = u64::from(AUCTIONS_BUDGET);
+    let (_, auction) = auction_for(&mut brain, &ServiceSpec::default(), 1, false);
+    for id in 0..=last {
+        let due = new_auction(now.ms, auction.solicit.clone(), auction.revision, Vec::new(), BTreeSet::new());
+        brain.steward.auctions.insert(id, Auction { deadline_ms: now.ms, ..due });
+    }
+
+    // All ticks of one trigger share the budget.
+    for _ in 0..2 {
+        brain.steward.decide_auctions(&mut brain.env, &mut brain.journals);
+        assert_eq!(Vec::from_iter(brain.steward.auctions.keys().copied()), [last]);
+    }
+
+    brain.set_now(Now { ms: now.ms + 1, ..now });
+    brain.steward.decide_auctions(&mut brain.env, &mut brain.journals);
+    assert!(brain.steward.auctions.is_empty());
 }
