@@ -84,6 +84,8 @@ async fn follow(
         (action, follower) = step.await.or_closed()?;
         let (namespace, app) = &key;
         match action {
+            // A new image is new work, so an overloaded peer leaves it to a later lookup.
+            ImageAction::LookUp(_) if context.handle.is_overloaded() => break PAUSE,
             // A registry that is slower than the interval must not keep the other apps waiting.
             ImageAction::LookUp(spec) if !has_looked_up => {
                 has_looked_up = true;

@@ -52,6 +52,8 @@ mod near;
 pub mod network;
 pub mod network_members;
 pub mod network_tenancy;
+#[doc(hidden)]
+pub mod new_work;
 mod one_off;
 mod outgoing;
 mod outlook;

@@ -43,6 +43,8 @@ pub enum Content {
     /// Its build takes a minute.
     BuildsSlowly,
     MissingImage,
+    /// The peer is overloaded.
+    Overload,
 }
 
 /// A daemon's follower, and the action that it waits for.
@@ -191,6 +193,7 @@ impl Sources {
         match self.commits[commit] {
             Content::Invalid => return Err(Refusal::Files("unknown key".into())),
             Content::MissingImage => return Err(Refusal::MissingImage("web:2 does not exist".into())),
+            Content::Overload => return Err(Refusal::Overload("m0 is overloaded".into())),
             Content::Refused => return Err(Refusal::Cluster("no such image".into())),
             _ => {}
         }

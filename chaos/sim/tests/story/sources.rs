@@ -261,6 +261,21 @@ fn a_failed_release_is_undone_while_the_next_commit_builds() {
 }
 
 #[test]
+fn a_commit_waits_for_the_end_of_an_overload_without_failing() {
+    let mut story = Story::new(6, Content::Overload);
+    story.run(2_000_000);
+    let row = story.row().unwrap();
+    assert_eq!(
+        (row.state, row.error, row.waiting.as_deref()),
+        (SourceState::Deploying, None, Some("m0 is overloaded"))
+    );
+    assert!(failures(&story.cluster.view(1)).is_empty());
+
+    story.driver.commits[0] = Content::Good;
+    story.settle(SourceState::Synced, 0);
+}
+
+#[test]
 fn a_missing_image_is_a_failure_only_after_half_an_hour() {
     let mut story = Story::new(6, Content::MissingImage);
     story.run(1_790_000);

@@ -15,7 +15,7 @@ use rialto_protocol::model::AppSpec;
 use tracing::Instrument;
 
 use super::validate::{check_app_name, check_spec};
-use super::{HOST, deploy_services, placement_error};
+use super::{HOST, Load, deploy_services, placement_error};
 use crate::Shared;
 use crate::compose::Received;
 use crate::http::error::Problem;
@@ -74,7 +74,6 @@ pub async fn deploy(
     _: Options<NoOptions>,
     Received(body, slot): Received<SecretDeployBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    api.check_load()?;
     let SecretDeployBody { change, mut spec, secrets, services, .. } = body;
     let secrets: Result<Secrets, Problem> =
         secrets.into_iter().map(|(name, body)| Ok((name, value_of(&body)?))).collect();
@@ -85,7 +84,8 @@ pub async fn deploy(
     }
     keep_jobs(&api, &app, &mut spec).await?;
     let is_large = secrets.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > BODY_BYTES_MAX;
-    let work = deploy_services(api, app, DeployBody { change, spec, resolve: false, asked: true }, secrets, services);
+    let body = DeployBody { change, spec, resolve: false, asked: true };
+    let work = deploy_services(api, app, body, secrets, services, Load::Check);
     if !is_large {
         drop(slot);
         return work.await;

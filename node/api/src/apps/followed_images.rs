@@ -8,8 +8,8 @@ use rialto_protocol::api::DeployBody;
 use rialto_protocol::model::AppSpec;
 
 use super::admission::keep_jobs;
-use super::deploy_services;
 use super::resolve::Lookups;
+use super::{Load, deploy_services};
 use crate::{Api, Problem, Shared};
 
 pub async fn look_up(api: Arc<Api>, namespace: &str, app: &str, spec: AppSpec) -> Result<Lookup, Problem> {
@@ -35,7 +35,8 @@ pub async fn deploy(
         services.iter().filter_map(|name| Some(format!("{name} {}", spec.services.get(name)?.image_digest.as_ref()?)));
     let detail = digests.collect::<Vec<_>>().join(", ");
     let body = DeployBody { change: new_change().hex(), spec, resolve: false, asked: true };
-    let result = deploy_services(api.clone(), app.into(), body, Vec::new(), services).await;
+    // This may be the undoing of a failed image. An overload postpones the lookup instead.
+    let result = deploy_services(api.clone(), app.into(), body, Vec::new(), services, Load::Ignore).await;
     api.audit
         .begin(AUTHOR, "apps.deploy")
         .namespace(namespace)

@@ -42,6 +42,7 @@ use rialto_protocol::model::app::registry_of;
 use rialto_protocol::model::images::tag_of;
 use rialto_protocol::model::{AppSpec, PullPolicy, ServiceSpec};
 use rialto_protocol::view::View;
+use rialto_protocol::view::new_work::Work;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -80,19 +81,26 @@ pub async fn deploy(
     _: Options<NoOptions>,
     extract::Json(mut body): extract::Json<DeployBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    api.check_load()?;
     admission::keep_jobs(&api, &app, &mut body.spec).await?;
-    deploy_with(api, app, body, Secrets::new()).await
+    deploy_services(api, app, body, Secrets::new(), Vec::new(), Load::Check).await
 }
 
-/// Deploys an app and sets its secrets. A refusal changes neither.
+/// Whether an overloaded peer may refuse a deploy.
+#[derive(Clone, Copy, PartialEq)]
+enum Load {
+    Check,
+    Ignore,
+}
+
+/// Deploys an app and sets its secrets. A refusal changes neither. It is the last step of an operation that has already
+/// changed files or volumes, so an overload does not stop it.
 pub async fn deploy_with(
     api: Shared,
     app: String,
     body: DeployBody,
     secrets: Secrets,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    deploy_services(api, app, body, secrets, Vec::new()).await
+    deploy_services(api, app, body, secrets, Vec::new(), Load::Ignore).await
 }
 
 /// Adds what a deploy changes to its entry in the audit log.
@@ -115,6 +123,7 @@ async fn deploy_services(
     body: DeployBody,
     secrets: Secrets,
     services: Vec<String>,
+    load: Load,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
     check_app_name(&app)?;
     check_spec(&body.spec)?;
@@ -128,6 +137,9 @@ async fn deploy_services(
         true => api.check_policy(&spec).await.map(|()| (spec, Vec::new()))?,
         false => api.resolved(&app, spec, resolve, &mut lookups).await?,
     };
+    if load == Load::Check {
+        api.check_load_to_deploy(&app, change, &spec, &secrets, &services).await?;
+    }
     api.check_images(&app, &spec, lookups).await?;
     let spec = api.with_architectures(&app, spec).await?;
     api.check_bind_mounts(&spec).await?;
@@ -178,7 +190,7 @@ pub async fn scale(
     }
     let ScaleBody { change, service, replicas } = body;
     let change = change_id(&change)?;
-    api.check_load_to_scale(&app, service.as_deref(), replicas).await?;
+    api.check_load(&app, Some(change), || Work::Scale { service: service.clone(), replicas }).await?;
     api.change(Request::Scale { change, author: api.user(), app, service, replicas }).await
 }
 
@@ -203,6 +215,7 @@ pub async fn restart(
         check_service_name(service)?;
     }
     let change = change_id(&change)?;
+    api.check_load(&app, Some(change), || Work::Restart).await?;
     api.change(Request::Renew { change, author: api.user(), app, service }).await
 }
 

@@ -1,13 +1,17 @@
 //! Refuses new work while this peer is overloaded.
 //!
-//! Only the handlers of clients' requests check this, and before they change anything. A request that reduces or undoes
-//! work never does, because it is how a user ends an overload.
+//! [`View::is_new_work`](rialto_protocol::view::View::is_new_work) decides what that is. A handler asks before it
+//! changes anything. The checks cost nothing on a peer that keeps up.
 
 use rialto_protocol::api::ErrorCode;
+use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::model::AppSpec;
+use rialto_protocol::view::new_work::Work;
 
+use super::admission::Secrets;
 use crate::Shared;
 use crate::http::error::Problem;
+use crate::secrets::stored_name;
 
 const REMEDY: &str = "try again later or use another peer; stops, removals, rollbacks and drains still work";
 
@@ -17,51 +21,50 @@ impl Shared {
         self.handle.is_overloaded().then(|| format!("{} is overloaded and refuses new work", self.machine))
     }
 
-    /// Fails if this peer is overloaded.
-    pub(crate) fn check_load(&self) -> Result<(), Problem> {
-        match self.overload_warning() {
-            Some(message) => Err(Problem::new(ErrorCode::Busy, message).hint(REMEDY)),
-            None => Ok(()),
+    /// Fails if this peer is overloaded, and the request about the app or framework `name` is new work.
+    pub(crate) async fn check_load(
+        &self,
+        name: &str,
+        change: Option<ChangeId>,
+        work: impl FnOnce() -> Work,
+    ) -> Result<(), Problem> {
+        let Some(message) = self.overload_warning() else { return Ok(()) };
+
+        let by = self.caller.scope.clone();
+        let name = name.to_owned();
+        let work = work();
+        if self.read(move |view| view.is_new_work(&by, &name, change, work)).await? {
+            return Err(Problem::new(ErrorCode::Busy, message).hint(REMEDY));
         }
+        Ok(())
     }
 
-    /// Like [`Shared::check_load`], if a scaling would add tasks.
-    pub(super) async fn check_load_to_scale(
+    /// Like [`Shared::check_load`], for a deploy of a valid spec whose images are resolved.
+    pub(crate) async fn check_load_to_deploy(
         &self,
         app: &str,
-        service: Option<&str>,
-        replicas: u32,
+        change: ChangeId,
+        spec: &AppSpec,
+        secrets: &Secrets,
+        services: &[String],
     ) -> Result<(), Problem> {
-        let Err(refusal) = self.check_load() else { return Ok(()) };
+        if !self.handle.is_overloaded() {
+            return Ok(());
+        }
 
-        let app = app.to_owned();
-        let deployed = self.read(move |view| view.app_spec(&app)).await?;
-        if deployed.is_some_and(|spec| adds_tasks(&spec, service, replicas)) { Err(refusal) } else { Ok(()) }
+        // The deployed spec has the architectures, so their absence would look like a change.
+        let spec = self.with_architectures(app, spec.clone()).await?;
+        let changes_secrets = self.changes_secrets(secrets).await?;
+        self.check_load(app, Some(change), || Work::Deploy { spec, services: services.to_vec(), changes_secrets }).await
     }
-}
 
-/// Whether this number of replicas is an increase for the service, or for any service if none is named.
-fn adds_tasks(spec: &AppSpec, only: Option<&str>, replicas: u32) -> bool {
-    let mut scaled = spec.services.iter().filter(|(name, _)| only.is_none_or(|only| only == name.as_str()));
-    scaled.any(|(_, service)| service.replicas < replicas)
-}
-
-#[cfg(test)]
-mod tests {
-    use rialto_protocol::model::ServiceSpec;
-
-    use super::*;
-
-    #[test]
-    fn only_an_increase_adds_tasks() {
-        let service = |replicas| ServiceSpec { replicas, ..ServiceSpec::default() };
-        let services = [("web".into(), service(5)), ("db".into(), service(1))].into();
-        let spec = AppSpec { services, single_run: false };
-
-        assert!(!adds_tasks(&spec, None, 0));
-        assert!(!adds_tasks(&spec, Some("web"), 3));
-        assert!(!adds_tasks(&spec, Some("web"), 5));
-        assert!(adds_tasks(&spec, Some("web"), 6));
-        assert!(adds_tasks(&spec, None, 3));
+    async fn changes_secrets(&self, secrets: &Secrets) -> Result<bool, Problem> {
+        for (name, value) in secrets {
+            let stored = self.secrets.read(stored_name(self, name)?).await;
+            if stored.ok().flatten().as_ref() != Some(value) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }

@@ -5,6 +5,7 @@ use rialto_protocol::api::{Changed, DispatchBody, Envelope, RolloutBody, Rollout
 use rialto_protocol::event::Request;
 use rialto_protocol::model::RolloutCommand;
 use rialto_protocol::view::View;
+use rialto_protocol::view::new_work::Work;
 
 use super::no_such_app;
 use super::validate::{check_app_name, check_service_name};
@@ -50,6 +51,6 @@ pub async fn run(
     check_app_name(&app)?;
     check_service_name(&body.service)?;
     let change = change_id(&body.change)?;
-    api.check_load()?;
+    api.check_load(&app, Some(change), || Work::Run).await?;
     api.change(Request::Run { change, author: api.user(), app, service: body.service }).await
 }

@@ -5,6 +5,7 @@ use rialto_node_base::background;
 use rialto_protocol::api::{ErrorCode, RunBody};
 use rialto_protocol::event::Request;
 use rialto_protocol::model::AppSpec;
+use rialto_protocol::view::new_work::Work;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::oneshot;
@@ -32,7 +33,6 @@ pub async fn run(
     Options(RunOptions { follow: following }): Options<RunOptions>,
     Json(body): Json<RunBody>,
 ) -> Result<Response, Problem> {
-    api.check_load()?;
     let RunBody { change, app, mut spec } = body;
     check_app_name(&app)?;
     spec.single_run = true;
@@ -53,6 +53,8 @@ pub async fn run(
         api.watch(&app).await
     };
     let (placeable, watcher) = tokio::join!(check_placeable(&api, spec), watching);
+    // The runs have been fetched by now, so a repeated request is recognized.
+    api.check_load(&app, Some(change), || Work::Run).await?;
     let spec = placeable.map_err(|problem| remarks.into_iter().fold(problem, Problem::hint))?;
     let (watcher, named) = (watcher?, app.clone());
     if watcher.seen.app.is_some() && !api.read(move |view| view.has_change(&named, &change)).await? {

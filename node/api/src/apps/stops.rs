@@ -3,6 +3,7 @@
 use axum::Json;
 use rialto_protocol::api::{Changed, Envelope};
 use rialto_protocol::event::ServiceAction;
+use rialto_protocol::view::new_work::Work;
 
 use super::RestartOptions;
 use super::validate::{check_app_name, check_service_name};
@@ -23,7 +24,6 @@ pub async fn start(
     Segment(app): Segment,
     Options(options): Options<RestartOptions>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    api.check_load()?;
     submit(&api, app, options, |service| ServiceAction::Start { service }).await
 }
 
@@ -38,5 +38,10 @@ async fn submit(
         check_service_name(service)?;
     }
     let change = change_id(&change)?;
-    api.change_services(change, app, action(service)).await
+
+    let action = action(service);
+    if let ServiceAction::Start { service } = &action {
+        api.check_load(&app, Some(change), || Work::Start { service: service.clone() }).await?;
+    }
+    api.change_services(change, app, action).await
 }

@@ -155,8 +155,7 @@ pub async fn deploy(
     _: Options<NoOptions>,
     Received(ComposeDeploy { change, upload }, slot): Received<ComposeDeploy>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    change_id(&change)?;
-    api.check_load()?;
+    let id = change_id(&change)?;
     let (loaded, report) = load::load(&api, upload, slot.clone()).await?;
     let Some(mut loaded) = loaded else { return Err(report.into_problem()) };
     api.trail.target(&loaded.app);
@@ -168,6 +167,7 @@ pub async fn deploy(
         });
         return unchanged.await;
     }
+    api.check_load_to_deploy(&loaded.app, id, &loaded.spec, &loaded.secrets, &[]).await?;
     store(&api, identity, change, loaded).await
 }
 

@@ -14,6 +14,7 @@ use rialto_protocol::effect::Reply;
 use rialto_protocol::event::Request;
 use rialto_protocol::framework::{Call, GroupRequest, Outcome};
 use rialto_protocol::model::access::Role;
+use rialto_protocol::view::new_work::Work;
 use serde::Deserialize;
 
 use crate::Shared;
@@ -89,6 +90,7 @@ pub async fn set_group(
     extract::Json(mut request): extract::Json<GroupRequest>,
 ) -> Receipt {
     check_name(&name)?;
+    api.check_framework_load(&name, || Work::Workers { group: group.clone(), want: request.want }).await?;
     if let Some(template) = &mut request.template {
         Templates::new(&api, &name, request.epoch).prepare(template, None).await?;
     }
@@ -102,6 +104,9 @@ pub async fn submit(
     extract::Json(mut body): extract::Json<SubmitTasks>,
 ) -> Receipt {
     check_name(&name)?;
+    let work = || Work::Tasks { ids: body.tasks.iter().map(|task| task.id.clone()).collect() };
+    api.check_framework_load(&name, work).await?;
+
     let mut templates = Templates::new(&api, &name, body.epoch);
     for (index, task) in body.tasks.iter_mut().enumerate() {
         if let Some(template) = &mut task.template {
@@ -169,6 +174,15 @@ impl Shared {
                 Err(Problem::new(ErrorCode::Internal, "unexpected internal reply to the framework's call"))
             }
         }
+    }
+
+    /// Like [`Shared::check_load`]. A refused call counts as contact, because a silent framework loses its tasks.
+    async fn check_framework_load(&self, name: &str, work: impl FnOnce() -> Work) -> Result<(), Problem> {
+        let checked = self.check_load(name, None, work).await;
+        if checked.is_err() {
+            self.keep_alive(name).await;
+        }
+        checked
     }
 
     /// Counts a read as contact with the framework. A viewer cannot be the framework, so its reads do not count.

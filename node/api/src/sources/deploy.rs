@@ -60,7 +60,7 @@ pub async fn prepare(api: Arc<Api>, author: String, fetched: Fetched, builds: Se
             Err(refusal) => Err(refusal),
         };
         let is_unchanged = result.as_ref().is_ok_and(|applied| applied.fingerprint == previous.fingerprint);
-        if !is_unchanged && !matches!(result, Err(Refusal::MissingImage(_))) {
+        if !is_unchanged && !matches!(result, Err(Refusal::MissingImage(_) | Refusal::Overload(_))) {
             let entry = api.audit.begin(&format!("source {}", spec.name), "sources.deploy");
             entry
                 .namespace(fetched.namespace())
@@ -145,8 +145,16 @@ async fn store(
     if let Some(problem) = api.read(move |view| apps::placement_error(view, &started)).await.map_err(of_cluster)? {
         return Err(of_cluster(problem));
     }
+
+    let change = new_change();
+    let checked = api.check_load_to_deploy(&loaded.app, change, &loaded.spec, &loaded.secrets, &[]).await;
+    checked.map_err(|problem| match problem.body().code {
+        ErrorCode::Busy => Refusal::Overload(problem.body().message.clone()),
+        _ => of_cluster(problem),
+    })?;
+
     applied.notes = compose::compare(api, &loaded, &mut Report::default()).await.map_err(of_cluster)?.plan.notes;
-    let changed = compose::store(api, Identity::Token, new_change().hex(), loaded).await.map_err(of_cluster)?;
+    let changed = compose::store(api, Identity::Token, change.hex(), loaded).await.map_err(of_cluster)?;
     applied.warnings.extend(changed.0.data.remarks);
     Ok(applied)
 }

@@ -315,6 +315,13 @@ impl Follower {
         let (reason, tries_left) = match &refusal {
             Refusal::Files(reason) => (reason, 0),
             Refusal::Cluster(reason) | Refusal::MissingImage(reason) => (reason, head.tries_left.saturating_sub(1)),
+            // The commit stays pending and keeps its tries, however long the overload lasts.
+            Refusal::Overload(reason) => {
+                let since = head.waiting.as_ref().map_or(scene.view.cluster_time(), |(since, _)| *since);
+                head.waiting = Some((since, line(reason, TEXT_CHARS_MAX)));
+                self.due_ms = self.due_ms.min(scene.now_ms + TRY_GAP_MS);
+                return;
+            }
         };
         if tries_left > 0 {
             self.due_ms = self.due_ms.min(scene.now_ms + TRY_GAP_MS);

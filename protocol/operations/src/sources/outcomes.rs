@@ -49,6 +49,8 @@ pub enum Refusal {
     Cluster(String),
     /// A registry lacks an image, which CI may still be building.
     MissingImage(String),
+    /// The peer refuses new work for now, which says nothing about the commit.
+    Overload(String),
 }
 
 /// What a deploy must know about the release before it.

@@ -31,7 +31,7 @@ pub(crate) fn check_deploy(
     spec: AppSpec,
     secrets: &[(String, usize)],
 ) -> Result<(), RequestError> {
-    let origin = Origin { request: 0, change: ChangeId([0x5a; 16]), by: by.clone() };
+    let origin = origin(by);
     let Admitted { app, spec, .. } = Requests::admit(env, &origin, name, spec)?;
     check_change(env, &origin, &app, &Edit::Spec(spec))?;
     if secrets.is_empty() {
@@ -40,6 +40,15 @@ pub(crate) fn check_deploy(
     let sealed: Vec<(&str, usize)> =
         secrets.iter().map(|(name, bytes)| (name.as_str(), bytes.saturating_add(SEAL_BYTES))).collect();
     resources::check_secret_room(env, &by.namespace, &sealed)
+}
+
+/// Returns the spec that a deploy would store.
+pub(crate) fn completed_spec(env: &Env, by: &Scope, name: &str, spec: AppSpec) -> Result<AppSpec, RequestError> {
+    Requests::admit(env, &origin(by), name, spec).map(|admitted| admitted.spec)
+}
+
+fn origin(by: &Scope) -> Origin {
+    Origin { request: 0, change: ChangeId([0x5a; 16]), by: by.clone() }
 }
 
 #[cfg(test)]
