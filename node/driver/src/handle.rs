@@ -110,6 +110,14 @@ impl Handle {
         self.readings.is_overloaded.load(Ordering::Relaxed)
     }
 
+    /// A handle to the same brain whose readings are those of an overloaded peer, and stay so. It is for tests.
+    #[doc(hidden)]
+    pub fn as_overloaded(&self, delay_ms: u64) -> Self {
+        let readings = Readings::default();
+        readings.set_load(delay_ms, true);
+        Self { readings: Arc::new(readings), ..self.clone() }
+    }
+
     /// How long to wait for another machine: `round_trips` of the longest round trip, and at least `least`.
     #[doc(hidden)]
     pub fn wait_time(&self, least: Duration, round_trips: u64) -> Duration {

@@ -54,8 +54,8 @@ impl Tasks for RecordingTasks {
 }
 
 /// One process run of a peer without a mesh.
-struct TestPeer {
-    handle: Handle,
+pub struct TestPeer {
+    pub handle: Handle,
     events: mpsc::Sender<Event>,
     commands: mpsc::UnboundedReceiver<(&'static str, ClaimId)>,
     log: EventLog,
@@ -64,7 +64,7 @@ struct TestPeer {
 }
 
 impl TestPeer {
-    async fn begin(data: &Path) -> Self {
+    pub async fn begin(data: &Path) -> Self {
         let identity = Identity::load_or_create(data).unwrap();
         let membership = ClusterMembership::load(data).unwrap().unwrap_or_else(|| {
             let founded = ClusterMembership::found(&identity.peer()).unwrap();
@@ -135,7 +135,7 @@ impl TestPeer {
     }
 
     /// Stops the peer once its state is durable, which the reply to a no-op request indicates.
-    async fn end(self) {
+    pub async fn end(self) {
         assert_eq!(self.handle.request(Request::Drain { on: false }).await, Ok(Reply::Done));
         self.stop.cancel();
         assert!(matches!(self.ended.await, Ok(Ended::Stopped)));

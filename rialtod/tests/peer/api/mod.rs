@@ -11,6 +11,7 @@ mod follow;
 mod frameworks;
 mod metrics;
 mod openapi;
+mod overload;
 mod results;
 mod tenants;
 mod tokens;
