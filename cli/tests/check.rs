@@ -264,3 +264,13 @@ fn the_last_line_says_when_the_forecast_has_no_answer() {
         assert_eq!((code, out.lines().last()), (0, Some(&*format!("0 serious findings, 1 warning{gap}"))), "{err}");
     }
 }
+
+#[test]
+fn a_slow_forecast_is_not_waited_for() {
+    let (_dir, peer) = program::peer(|_, response| {
+        let row = json!({ "kind": "forecast", "subject": "forecast", "severity": "warning", "text": "a", "cure": "b" });
+        response.json(json!({ "findings": [row], "is_checking": true, "is_slow": true }));
+    });
+    let (_, out, err) = program::invoke(&peer, "check shop");
+    assert!(out.ends_with("room to fail over was not checked\n") && !err.contains("waiting"), "{out}{err}");
+}

@@ -65,7 +65,7 @@ async fn settled(client: &Client, app: Option<&str>) -> Result<Vec<FindingRow>, 
     loop {
         let list = fetch(client, app).await?;
         let is_final = |row: &FindingRow| row.severity == Severity::Serious && row.kind != Finding::FORECAST;
-        if !list.is_checking || list.findings.iter().any(is_final) || Instant::now() >= deadline {
+        if !list.is_checking || list.is_slow || list.findings.iter().any(is_final) || Instant::now() >= deadline {
             return Ok(list.findings);
         }
         message.take().into_iter().for_each(report);

@@ -55,10 +55,14 @@ pub async fn list(
     Ok(listed)
 }
 
-/// `None` if the app's risks are unknown until the standing forecast is current.
+/// `None` if the app's risks are unknown until the standing forecast is current, and that is worth waiting for.
 async fn ahead_of_forecast(api: &Shared, app: String) -> Option<FindingList> {
-    let facts = timeout(api.handle.exchange_time(FACTS_TIMEOUT), facts(api, app.clone())).await.ok()??;
-    api.read(move |view| findings::list_ahead_of_forecast(&view, &app, facts)).await.ok()?
+    let facts = timeout(api.handle.exchange_time(FACTS_TIMEOUT), facts(api, app.clone())).await.ok().flatten();
+    let listed = api.read(move |view| {
+        let complete = facts.clone().and_then(|facts| findings::list_ahead_of_forecast(&view, &app, facts));
+        complete.or_else(|| findings::list_despite_slow_forecast(&view, &app, facts.unwrap_or_default()))
+    });
+    listed.await.ok()?
 }
 
 /// Asks for the voters, and for the volumes that the app's images declare.

@@ -51,8 +51,47 @@ impl View<'_> {
     #[doc(hidden)]
     pub fn screen_losses(&self, losses: &[&[PeerId]]) -> Vec<Option<Screened>> {
         // Pending tasks hold room and compete for quota.
-        let is_calm = self.pending(Reach::Cluster) == 0;
+        let is_calm = !self.has_pending_tasks();
         losses.iter().map(|lost| is_calm.then(|| self.screen(lost)).flatten()).collect()
+    }
+
+    /// Whether a task of any namespace is pending.
+    #[doc(hidden)]
+    pub fn has_pending_tasks(&self) -> bool {
+        self.pending(Reach::Cluster) > 0
+    }
+
+    /// The services of an app of this namespace whose tasks on the `lost` machines exceed the free room of the others,
+    /// and cannot preempt by priority. It ignores all competing tasks, so it clears no service that it leaves out.
+    #[doc(hidden)]
+    pub fn services_without_room(&self, app: &str, lost: &[PeerId]) -> Vec<(AppId, String)> {
+        let Some((app, document)) = self.living_of(Some(app)).next() else { return Vec::new() };
+        let outranks_any = |spec: &ServiceSpec| {
+            let mut others = self.services_within(Reach::Cluster).map(|(document, name)| &document.spec.services[name]);
+            others.any(|other| !other.is_spare() && other.priority < spec.priority)
+        };
+
+        let mut found = Vec::new();
+        for (name, spec) in &document.spec.services {
+            let entries = self.brain.index().slots(app, name).into_iter().flat_map(|slots| slots.values()).flatten();
+            let count = entries.filter(|entry| !entry.claim.state.has_ended() && lost.contains(&entry.owner)).count();
+            if count == 0 || !self.must_outlast(document, name) || !self.is_simple(document, name, lost) {
+                continue;
+            }
+
+            let only = match self.storage_after(document, name, lost) {
+                Some(Storage::Anywhere) => None,
+                Some(Storage::At(machine)) => Some(machine),
+                Some(Storage::Lost) | None => continue,
+            };
+            // Without any eligible machine, the cause is a rule of placement and not room.
+            let room = self.room_for(document, name, only, lost);
+            let free: usize = room.iter().map(|tasks| *tasks as usize).sum();
+            if !room.is_empty() && free < count && !outranks_any(spec) {
+                found.push((app.clone(), name.clone()));
+            }
+        }
+        found
     }
 
     fn screen(&self, lost: &[PeerId]) -> Option<Screened> {

@@ -1,6 +1,6 @@
 //! What ties work to a machine, and the losses that the standing forecast decides without a simulation.
 
-use rialto_operations::findings::{FindingList, findings, list, list_ahead_of_forecast};
+use rialto_operations::findings::{FindingList, findings, list, list_ahead_of_forecast, list_despite_slow_forecast};
 use rialto_operations::forecast::{Cause, Facts, Job, State, standing};
 use rialto_protocol::compose;
 use rialto_protocol::event::Description;
@@ -122,6 +122,28 @@ fn an_app_is_not_checked_ahead_of_the_forecast_if_arithmetic_cannot_tell() {
     cluster.deploy("large", vec![("web", service(1, 9_000))]);
     cluster.run(10_000);
     assert_eq!(ahead(&cluster, 3), None, "a pending task competes for room");
+}
+
+#[test]
+fn an_app_is_checked_beside_waiting_work_without_an_all_clear() {
+    let subjects = |cluster: &TestCluster| {
+        let listed = list_despite_slow_forecast(&cluster.view(1), "shop", Facts::default())?;
+        assert!(listed.is_checking && listed.is_slow);
+        let rows = listed.findings.into_iter().filter(|row| row.kind == "forecast");
+        Some(rows.map(|row| format!("{} {}", row.severity.word(), row.subject)).collect::<Vec<_>>().join(", "))
+    };
+
+    // The fillers leave between 0.1 and 0.7 cores on each machine.
+    for (cpus, expected) in [("0.1", "warning forecast"), ("1", "serious shop.db, warning forecast")] {
+        let db = format!("image: host, command: serve, deploy: {{resources: {{reservations: {{cpus: '{cpus}'}}}}}}");
+        let mut cluster = running(1, &format!("services: {{db: {{{db}}}}}"));
+        cluster.run(60_000);
+        assert_eq!(subjects(&cluster), None, "a small and calm cluster gets its forecast soon");
+
+        cluster.deploy("filler", vec![("web", service(20, 700))]);
+        cluster.run(10_000);
+        assert_eq!(subjects(&cluster).as_deref(), Some(expected));
+    }
 }
 
 #[test]

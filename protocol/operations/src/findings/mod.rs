@@ -27,7 +27,7 @@ pub use route_errors::RouteWatch;
 pub(crate) use route_errors::failing_routes;
 pub use symptoms::reported_symptoms;
 
-use crate::forecast::{Facts, StandingForecast, State, standing, without_simulation};
+use crate::forecast::{Facts, StandingForecast, State, is_slow, known_so_far, standing, without_simulation};
 
 /// The most findings in a response.
 const ROWS_MAX: usize = 5_000;
@@ -40,6 +40,9 @@ pub struct FindingList {
     pub findings: Vec<FindingRow>,
     /// Whether the standing forecast is checking a change, so that the list may soon differ.
     pub is_checking: bool,
+    /// Whether that check is likely to take too long to wait for. Only the findings of one app say so.
+    #[serde(default)]
+    pub is_slow: bool,
 }
 
 /// Something that is wrong, or that would go wrong.
@@ -77,7 +80,7 @@ pub fn list(view: &View<'_>, scope: &str, app: Option<&str>, local: Vec<Finding>
     let forecast = standing(view, scope);
     let mut all = select(view, scope, app, &forecast);
     all.extend(local);
-    FindingList { findings: rows(all), is_checking: matches!(forecast.state, State::Pending | State::Outdated) }
+    FindingList { findings: rows(all), is_checking: is_checking(&forecast), is_slow: false }
 }
 
 /// The [`list`] of an app of the view's namespace, as it will be once the standing forecast is current. `None` if that
@@ -86,7 +89,24 @@ pub fn list(view: &View<'_>, scope: &str, app: Option<&str>, local: Vec<Finding>
 pub fn list_ahead_of_forecast(view: &View<'_>, app: &str, facts: Facts) -> Option<FindingList> {
     let scope = view.current_namespace();
     let forecast = without_simulation(view, scope, facts)?;
-    Some(FindingList { findings: rows(select(view, scope, Some(app), &forecast)), is_checking: false })
+    Some(FindingList { findings: rows(select(view, scope, Some(app), &forecast)), is_checking: false, is_slow: false })
+}
+
+/// The [`list`] of an app of the view's namespace, with the risks that are known without the next forecast. `None` if that
+/// forecast is worth waiting for. The list still warns that room to fail over is not confirmed.
+#[doc(hidden)]
+pub fn list_despite_slow_forecast(view: &View<'_>, app: &str, facts: Facts) -> Option<FindingList> {
+    if !is_slow(view) {
+        return None;
+    }
+
+    let forecast = known_so_far(view, app, facts);
+    let findings = rows(select(view, view.current_namespace(), Some(app), &forecast));
+    is_checking(&forecast).then_some(FindingList { findings, is_checking: true, is_slow: true })
+}
+
+fn is_checking(forecast: &StandingForecast) -> bool {
+    matches!(forecast.state, State::Pending | State::Outdated)
 }
 
 fn select(view: &View<'_>, scope: &str, app: Option<&str>, forecast: &StandingForecast) -> Vec<Finding> {

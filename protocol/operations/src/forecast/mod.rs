@@ -44,6 +44,8 @@ pub const NAME: &str = "forecast";
 pub const MODE: &str = "mode";
 /// The most live machines for which [`Mode::Auto`] runs the forecast.
 pub const AUTO_MACHINES_MAX: u32 = 50;
+/// A check that needs a simulation is slow in a cluster with more services than this.
+const QUICK_SERVICES_MAX: usize = 100;
 /// The length to which the error of a check is cut, in characters.
 const ERROR_MAX: usize = 500;
 
@@ -251,6 +253,43 @@ pub(crate) fn without_simulation(view: &View<'_>, scope: &str, facts: Facts) -> 
         ..Answer::default()
     };
     Some(with_answer(view, scope, Some(answer)))
+}
+
+/// Whether the next answer is likely to take long. Pending tasks keep the cluster changing, and a simulation's time grows
+/// with the cluster.
+pub(crate) fn is_slow(view: &View<'_>) -> bool {
+    let services: usize = view.lasting_apps().map(|(_, spec)| spec.services.len()).sum();
+    services > QUICK_SERVICES_MAX || view.members_seen() > AUTO_MACHINES_MAX || view.has_pending_tasks()
+}
+
+/// Like [`standing`] for the view's namespace, with the further risks that arithmetic finds for one app. The state stays
+/// as it is, because a simulation may find more.
+pub(crate) fn known_so_far(view: &View<'_>, app: &str, facts: Facts) -> StandingForecast {
+    let scope = view.current_namespace();
+    let mut forecast = standing(view, scope);
+    if forecast.state == State::Off || view.members_seen() > AUTO_MACHINES_MAX {
+        return forecast;
+    }
+
+    let job = Job::new(view, facts);
+    let mut findings = job.first_findings();
+    for loss in &job.losses {
+        for (app, name) in view.services_without_room(app, &loss.machines) {
+            findings.add(loss, Outage::of_service(view, &app, &name, Cause::Tight));
+        }
+    }
+
+    for risk in findings.risks(view, scope) {
+        let covers = |known: &Risk| {
+            let is_same_cause = known.cause == risk.cause || (known.cause, risk.cause) == (Cause::Room, Cause::Tight);
+            let is_as_serious = !known.machines.is_empty() || risk.machines.is_empty();
+            known.service == risk.service && is_same_cause && is_as_serious
+        };
+        if !forecast.risks.iter().any(covers) {
+            forecast.risks.push(risk);
+        }
+    }
+    forecast
 }
 
 fn with_answer(view: &View<'_>, scope: &str, answer: Option<Answer>) -> StandingForecast {
