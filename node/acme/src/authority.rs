@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, CustomExtension, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
+    ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
+    PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -36,7 +37,7 @@ pub struct Authority {
 impl Authority {
     /// Generates a root with an ECDSA P-256 key. It does not expire.
     pub fn generate() -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = generate_key()?;
         // Clients look up a root by its name, so the roots of two clusters need different names.
         let id: String = key.public_key_raw().iter().skip(1).take(8).map(|byte| format!("{byte:02x}")).collect();
         let name = format!("Rialto private names {id}");
@@ -75,7 +76,7 @@ impl Authority {
         let mut params = leaf_params(host, now)?;
         params.use_authority_key_identifier_extension = true;
         let issuer = Issuer::new(root_params(&self.name), KeyPair::from_pem(&self.key).map_err(failed)?);
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = generate_key()?;
         let leaf = params.signed_by(&key, &issuer).map_err(failed)?;
         Certificate::from_pem((leaf.pem() + &key.serialize_pem()).as_bytes())
     }
@@ -84,7 +85,7 @@ impl Authority {
 /// Creates a certificate that no client trusts, for a host that has no other yet. Its dates are those of
 /// [`Authority::issue`].
 pub fn self_signed(host: &str, now: u64) -> Result<Certificate, Error> {
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = generate_key()?;
     let leaf = leaf_params(host, now)?.self_signed(&key).map_err(failed)?;
     Certificate::from_pem((leaf.pem() + &key.serialize_pem()).as_bytes())
 }
@@ -96,7 +97,7 @@ pub fn challenge_certificate(host: &str, key_authorization: &str) -> Result<Cert
     let mut params = host_params(host)?;
     params.distinguished_name = common_name("ACME challenge");
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(&Sha256::digest(key_authorization))];
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = generate_key()?;
     let chain = params.self_signed(&key).map_err(failed)?.pem();
     let not_after = params.not_after.unix_timestamp().unsigned_abs();
     Ok(Certificate { chain, key: key.serialize_pem(), names: vec![host.to_owned()], not_before: 0, not_after })
@@ -104,13 +105,18 @@ pub fn challenge_certificate(host: &str, key_authorization: &str) -> Result<Cert
 
 /// Generates the key of an ordered certificate, in PEM format.
 pub(crate) fn new_key() -> Result<String, Error> {
-    Ok(KeyPair::generate().map_err(failed)?.serialize_pem())
+    Ok(generate_key()?.serialize_pem())
 }
 
 /// Returns a signing request in DER format.
 pub(crate) fn signing_request(host: &str, key: &str) -> Result<Vec<u8>, Error> {
     let key = KeyPair::from_pem(key).map_err(failed)?;
     Ok(host_params(host)?.serialize_request(&key).map_err(failed)?.der().to_vec())
+}
+
+/// rcgen's default is P-384, which makes each handshake cost the proxy and its client several times as much.
+fn generate_key() -> Result<KeyPair, Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
 }
 
 fn host_params(host: &str) -> Result<CertificateParams, Error> {

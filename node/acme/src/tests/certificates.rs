@@ -8,7 +8,8 @@ use rialto_test_support::require_program;
 use tempfile::TempDir;
 
 use super::servers::{listeners, serve_https};
-use crate::{Authority, Certificate, self_signed};
+use crate::authority::new_key;
+use crate::{Authority, Certificate, challenge_certificate, self_signed};
 
 const DAY: u64 = 86_400;
 
@@ -46,6 +47,27 @@ fn clients_accept_private_names() {
         serve_https(listener, leaf.chain, leaf.key, |_| ("200 OK".into(), "hello".into()));
         let curl = format!("curl -sS --noproxy '*' --cacert root.pem --connect-to ::{address} https://{host}");
         assert_eq!(run(&folder, &curl).unwrap(), "hello");
+    }
+}
+
+#[test]
+fn generated_keys_use_p256() {
+    if !require_program("openssl") {
+        return;
+    }
+    let (authority, folder) = authority();
+    let keys = [
+        ("root", fs::read_to_string(folder.path().join("root.key")).unwrap()),
+        ("private name", authority.issue("a.test", 0).unwrap().key),
+        ("self-signed", self_signed("a.example.com", 0).unwrap().key),
+        ("challenge", challenge_certificate("a.example.com", "token.thumbprint").unwrap().key),
+        ("order", new_key().unwrap()),
+    ];
+
+    for (purpose, key) in keys {
+        fs::write(folder.path().join("any.key"), key).unwrap();
+        let text = run(&folder, "openssl pkey -in any.key -noout -text_pub").unwrap();
+        assert!(text.contains("NIST CURVE: P-256"), "{purpose}: {text}");
     }
 }
 
