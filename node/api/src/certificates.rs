@@ -49,7 +49,7 @@ pub struct Root {
 impl Root {
     /// Generates a root with an ECDSA P-256 key.
     pub fn generate(name: &RootName) -> Result<Self, CertificateError> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = root_params(name).self_signed(&key)?.pem();
         Ok(Self { version: VERSION, certificate, key: key.serialize_pem() })
     }
@@ -93,7 +93,7 @@ impl Certificates {
     ///
     /// In the default chain, each root is signed by its predecessor, so a client that trusts a recent one accepts it.
     pub fn issue(roots: &[(RootName, Root)], hosts: &[String], now: Duration) -> Result<Self, CertificateError> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let private = || PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let (mut chain, mut by_server_name) = (Vec::new(), BTreeMap::new());
         let mut successor: Option<(&RootName, KeyPair)> = None;
