@@ -29,7 +29,7 @@ pub struct Outlook<'a> {
 impl Outlook<'_> {
     /// The number of copies that fit once all such tasks have ended, up to `most`.
     pub fn room(&self, need: &Resources, most: u32) -> u32 {
-        let mut used = self.used.clone();
+        let mut used = self.used.relevant_to(need);
         self.ending.iter().for_each(|task| used.sub(task.need));
         self.capacity.copies(&used, need, most)
     }
@@ -38,7 +38,8 @@ impl Outlook<'_> {
     pub fn free_in(&self, need: &Resources, copies: u32, left_ms: fn(&Ending<'_>) -> u64) -> u64 {
         let mut ending: Vec<&Ending<'_>> = self.ending.iter().collect();
         ending.order_by_key(|task| left_ms(task));
-        let (mut used, mut waited_ms) = (self.used.clone(), 0);
+        let mut used = self.used.relevant_to(need);
+        let mut waited_ms = 0;
         for task in ending {
             if self.capacity.copies(&used, need, copies) == copies {
                 break;

@@ -89,7 +89,7 @@ impl Agent {
             return kept;
         }
 
-        let mut taken = self.bidder.used().into_owned();
+        let mut taken = self.bidder.used_for(&Resources::default());
         for owner in &self.global_room.apps {
             for (name, spec) in global_services(env, owner) {
                 // The room of a global task that restarts is kept already.

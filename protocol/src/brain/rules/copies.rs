@@ -131,7 +131,7 @@ impl<'a> CopyGroup<'a> {
             !self.ties.services.is_empty()
                 && services.all(|(task, service)| outranks(&task.app.namespace, service.priority, claim))
         };
-        let mut used = index.used(peer).clone();
+        let mut used = index.used(peer).relevant_to(&need);
         others.iter().filter(can_preempt).for_each(|claim| used.sub(&claim.need));
         index.machines.get(peer).is_none_or(|machine| machine.capacity.lacks(&used, &need).is_some())
     }

@@ -9,6 +9,7 @@ use crate::base::order::OrderBy;
 use crate::brain::env::Env;
 use crate::brain::rules::{self, HOST_IMAGE};
 use crate::brain::steward::Steward;
+use crate::brain::steward::dormancy::unpreemptible;
 use crate::brain::steward::sidecars::fixed_machines;
 use crate::brain::volumes;
 use crate::ledger::index::ClaimEntry;
@@ -16,7 +17,6 @@ use crate::market::auction::free_share;
 use crate::market::reasons::FilterReason;
 use crate::model::app::registry_of;
 use crate::model::{Machine, Mode, Resources, ServiceSpec};
-use crate::placement::preemption::outranks;
 use crate::steward::readiness::Obstacle;
 use crate::wire::PROTOCOL_SAFETY;
 use crate::wire::market::DeclineReason;
@@ -234,14 +234,13 @@ fn fit_on(
     if let Some(dimension) = machine.capacity.lacks(&Resources::default(), &need) {
         return Err(DeclineReason::TooSmall(dimension));
     }
-    let mut used = env.state.index().used(peer).clone();
+    let mut used = env.state.index().used(peer).relevant_to(&need);
     without.into_iter().for_each(|old| used.sub(old));
     if machine.capacity.lacks(&used, &need).is_none() {
         return Ok(Fit::Free);
     }
-    let claims = env.state.index().claims_of(peer);
-    let victims = claims.filter(|claim| !claim.state.has_ended() && outranks(&app.namespace, service.priority, claim));
-    victims.for_each(|victim| used.sub(&victim.need));
+
+    let used = unpreemptible(env, peer, used, &app.namespace, service.priority);
     machine.capacity.lacks(&used, &need).map_or(Ok(Fit::ByPreemption), |lacks| Err(DeclineReason::Full(lacks)))
 }
 
