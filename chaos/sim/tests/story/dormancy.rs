@@ -2,9 +2,9 @@
 
 use std::cell::Cell;
 
-use rialto_protocol::model::ServiceSpec;
 use rialto_protocol::model::namespace::Quota;
 use rialto_protocol::model::resources::CPU_MILLIS;
+use rialto_protocol::model::{Mode, ServiceSpec};
 use rialto_protocol::wire::Message;
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -73,6 +73,23 @@ fn a_small_task_behind_more_large_ones_than_get_offers_is_woken() {
     cluster.scale("filler", 11);
     cluster.wait("the end of a task", 15_000, |cluster| cluster.all()["filler"] == 11);
     cluster.wait("the small task", 1_000, |cluster| cluster.all().contains_key("small"));
+}
+
+#[test]
+fn a_global_service_is_dormant_until_one_of_its_machines_has_room() {
+    let mut cluster = full_cluster();
+    deploy_many(&mut cluster, 1, &ServiceSpec { mode: Mode::Global, ..service(1, 1_000) });
+    assert_eq!(solicitations(&mut cluster, 70_000), 0);
+
+    // Each machine loses one task in turn.
+    for freed in 1..=3 {
+        cluster.scale("filler", 12 - freed as u32);
+        cluster.wait("the end of a task", 15_000, |cluster| cluster.all()["filler"] == 12 - freed);
+        cluster.wait("a global task", 1_000, |cluster| cluster.all().get("waits0") == Some(&freed));
+
+        cluster.run(10_000);
+        assert_eq!(solicitations(&mut cluster, 40_000), 0);
+    }
 }
 
 #[test]

@@ -345,7 +345,9 @@ impl Steward {
 
         let Some(stewarded) = self.stewarded.get_mut(app) else { return };
         let retry = Retry::Failed { asked_ms: None };
-        stewarded.waiting.insert(service.to_string(), Waiting { count, tries, again_ms, retry, rank, reasons, hold });
+        let attempt = stewarded.waiting.remove(service).map(|before| before.attempt).unwrap_or_default();
+        let waiting = Waiting { count, tries, again_ms, retry, attempt, rank, reasons, hold };
+        stewarded.waiting.insert(service.to_string(), waiting);
         self.timers.schedule(app, again_ms);
         self.waits(app);
         self.note_failed_attempt(now_ms, tries);

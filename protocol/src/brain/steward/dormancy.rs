@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::quota::SHARE_AFTER_MS;
-use super::{Steward, StewardedApp, Waiting};
+use super::sidecars::fixed_machines;
+use super::{SLOTS_MAX, Steward, StewardedApp, Waiting};
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::env::Env;
 use crate::brain::rules;
@@ -22,9 +23,9 @@ use crate::brain::state::Applied;
 use crate::model::app::registry_of;
 use crate::model::hold::HoldRecord;
 use crate::model::rank::Rank;
-use crate::model::{Mode, Resources, ServiceRef, ServiceSpec};
+use crate::model::{Resources, ServiceRef, ServiceSpec};
 use crate::placement::preemption::outranks;
-use crate::wire::market::{DeclineReason, full};
+use crate::wire::market::{DeclineReason, Slot, full};
 
 /// A dormant service is retried after one to two times this long, whatever the reviews find, in ms.
 const SAFETY_MS: u64 = 600_000;
@@ -141,6 +142,27 @@ pub(super) enum Retry {
         asked_ms: Option<u64>,
         until_ms: u64,
     },
+}
+
+/// The missing slots of a service when it was last retried.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Attempt {
+    slots: usize,
+    /// If the slots are tied to machines, their number on each.
+    machines: Option<BTreeMap<PeerId, u32>>,
+}
+
+impl Attempt {
+    pub fn of(env: &Env, (app, name, spec): (&AppId, &str, &ServiceSpec), missing: &[Slot]) -> Self {
+        let machines = fixed_machines(env, app, name, spec).map(|by_slot| {
+            let mut counts = BTreeMap::new();
+            for machine in missing.iter().filter_map(|slot| by_slot.get(&slot.slot)) {
+                *counts.entry(*machine).or_default() += 1;
+            }
+            counts
+        });
+        Self { slots: missing.len().min(SLOTS_MAX), machines }
+    }
 }
 
 impl Waiting {
@@ -345,13 +367,21 @@ impl Steward {
         }
 
         let task_counts = self.tasks_by_machine(env, app, name);
-        let per_machine = if spec.mode == Mode::Global { 1 } else { spec.placement.max_per_machine };
         let mut hosts = Hosts::new();
         let mut unseen = Vec::new();
         let mut room = 0;
         for peer in env.peers.members().live() {
             let Some(machine) = index.machines.get(&peer) else { continue };
             let task_count = task_counts.get(&peer).copied().unwrap_or(0);
+            let most = match (&waiting.attempt.machines, spec.placement.max_per_machine) {
+                (Some(tied), _) => match tied.get(&peer) {
+                    Some(slots) => *slots,
+                    None => continue,
+                },
+                (None, 0) => u32::MAX,
+                (None, per_machine) => per_machine.saturating_sub(task_count),
+            };
+
             let refusal = refusal_of(&peer);
             if matches!(refusal, Some((Refusal::Stands, _)))
                 || rules::passed_over(env, app, &peer, machine, spec, task_count).is_some()
@@ -359,7 +389,6 @@ impl Steward {
                 continue;
             }
 
-            let most = if per_machine == 0 { u32::MAX } else { per_machine.saturating_sub(task_count) };
             hosts.push((peer, most));
 
             let kept = findings.kept.entry((&app.namespace, spec.priority, peer));

@@ -81,7 +81,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rialto_primitives::Backoff;
 
-use self::dormancy::{Dormancy, Retry};
+use self::dormancy::{Attempt, Dormancy, Retry};
 use self::migration::Migration;
 use self::pacing::{Lanes, Place, StopQuota};
 use self::service_state::{ServiceState, inherit_service_states};
@@ -220,6 +220,8 @@ pub(crate) struct Waiting {
     /// The monotonic end of the back-off, in ms.
     again_ms: u64,
     retry: Retry,
+    /// What the last retry was for. A retry can have an auction for each slot, and `count` is only that of the last.
+    attempt: Attempt,
     /// The position in the queue of pending services.
     pub(crate) rank: Rank,
     pub(crate) reasons: Vec<String>,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::auctions::AuctionOptions;
+use super::dormancy::Attempt;
 use super::pacing::{StopQuota, UNPACED_SIZE_MAX, app_size};
 use super::{SLOTS_MAX, Steward};
 use crate::base::ids::AppId;
@@ -196,9 +197,9 @@ impl Steward {
             let now_ms = env.cx.now().ms;
             if waiting.is_dormant() {
                 // A service is dormant only for the slots of its last attempt, and only for its current revision.
-                let is_unchanged = to_restore.is_empty() && missing.len().min(SLOTS_MAX) == waiting.count as usize;
+                let is_unchanged = |service| waiting.attempt == Attempt::of(env, (app, name, service), &missing);
                 match service {
-                    Some(service) if is_unchanged => {
+                    Some(service) if to_restore.is_empty() && is_unchanged(service) => {
                         let rises_in_ms = waiting.age(service, env.majority_now().wall);
                         self.timers.schedule(app, now_ms + rises_in_ms);
                     }
@@ -229,11 +230,16 @@ impl Steward {
         if let Some(service) = service
             && !missing.is_empty()
         {
+            let attempt = Attempt::of(env, (app, name, service), &missing);
             missing.truncate(SLOTS_MAX);
             self.with_volumes(env, app, spec, name, &mut missing);
             if missing.is_empty() {
                 // The app is reconciled again when its volume has been created.
                 return;
+            }
+
+            if let Some(waiting) = self.stewarded.get_mut(app).and_then(|stewarded| stewarded.waiting.get_mut(name)) {
+                waiting.attempt = attempt;
             }
 
             let options = AuctionOptions { together: plan.together, single_run: spec.single_run };
