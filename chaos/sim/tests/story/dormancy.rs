@@ -93,6 +93,32 @@ fn a_global_service_is_dormant_until_one_of_its_machines_has_room() {
 }
 
 #[test]
+fn rollouts_that_lack_room_rest_until_a_task_ends() {
+    let mut cluster = TestCluster::new(1, 3);
+    cluster.deploy("filler", vec![("web", service(3, 3_000))]);
+    cluster.wait("a large task on each machine", 10_000, |cluster| cluster.running("filler") == 3);
+    deploy_many(&mut cluster, 20, &service(1, 10));
+
+    let events_per_minute = |cluster: &mut TestCluster| {
+        cluster.run(30_000);
+        let before = cluster.world.counts.happenings;
+        cluster.run(60_000);
+        cluster.world.counts.happenings - before
+    };
+    let idle = events_per_minute(&mut cluster);
+    deploy_many(&mut cluster, 20, &service(1, 3_500));
+    let blocked = events_per_minute(&mut cluster);
+    assert!(blocked < idle + 20 * 5, "{blocked} events, and {idle} without rollouts");
+
+    let starts = |cluster: &TestCluster| (0..20).map(|nth| cluster.starts(&format!("waits{nth}"))).sum::<usize>();
+    assert_eq!(starts(&cluster), 20, "the old tasks keep running");
+
+    cluster.scale("filler", 2);
+    cluster.wait("the end of a task", 15_000, |cluster| cluster.all()["filler"] == 2);
+    cluster.wait("a replacement within one back-off", 13_000, |cluster| starts(cluster) == 21);
+}
+
+#[test]
 fn a_new_spec_wakes_a_dormant_service() {
     let mut cluster = TestCluster::new(1, 3);
     deploy_many(&mut cluster, 1, &service(1, 9_000));

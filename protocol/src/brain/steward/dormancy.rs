@@ -59,6 +59,10 @@ pub(super) struct Dormancy {
     /// The last end of a task on each machine.
     freed_ms: BTreeMap<PeerId, u64>,
     holds: Vec<Arc<HoldRecord>>,
+    /// The last change of a machine's liveness.
+    pub liveness_ms: u64,
+    /// The apps to reconcile after the next change, each not before some time.
+    pub watchers: BTreeMap<AppId, u64>,
 }
 
 impl Dormancy {
@@ -68,6 +72,17 @@ impl Dormancy {
 
     pub fn review_soon(&mut self, now_ms: u64) {
         self.review_ms.get_or_insert((now_ms + REVIEW_MS).max(self.paused_until_ms));
+    }
+
+    /// Whether nothing that could help waiting work has changed at or after `ms`.
+    pub fn is_quiet_since(&self, ms: u64) -> bool {
+        self.changed_ms.max(self.liveness_ms) < ms
+    }
+
+    /// Has the next change reconcile an app, though not before `earliest_ms`. This ends with that change.
+    pub fn watch(&mut self, app: &AppId, earliest_ms: u64) {
+        let due_ms = self.watchers.entry(app.clone()).or_insert(earliest_ms);
+        *due_ms = earliest_ms.min(*due_ms);
     }
 
     /// How long a decline, in an auction that began at `asked_ms`, still predicts the machine's next response.
@@ -254,6 +269,9 @@ impl Steward {
         }
 
         dormancy.changed_ms = now_ms;
+        for (app, earliest_ms) in std::mem::take(&mut dormancy.watchers) {
+            self.timers.schedule(&app, earliest_ms.max(now_ms + REVIEW_MS));
+        }
         self.review_dormancy_soon(now_ms);
     }
 

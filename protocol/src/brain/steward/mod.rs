@@ -354,6 +354,7 @@ impl Steward {
                 }
             }
             // A machine that joined, left or was lost affects every plan.
+            self.dormancy.liveness_ms = env.cx.now().ms;
             self.review_dormancy_soon(env.cx.now().ms);
             self.schedule_all(env.cx.now().ms);
         }
@@ -455,6 +456,7 @@ impl Steward {
     /// Releases an app that was removed or has a new steward. Cancels its auctions and releases their reservations.
     fn release_app(&mut self, env: &mut Env, app: &AppId, stewarded: StewardedApp) {
         self.timers.cancel(app);
+        self.dormancy.watchers.remove(app);
         self.drop_former_holds(env);
         if env.state.documents().get(app).is_none_or(|document| document.deleted) {
             retention::delete_stewardship(env, app);

@@ -99,6 +99,8 @@ struct Preparation {
     /// The machines that have rejected the request in this round.
     rejections: BTreeMap<PeerId, Obstacle>,
     rounds: u32,
+    /// The time of the last round, if the ledger showed no machine to ask.
+    futile_ms: Option<u64>,
     obstacle: Option<Obstacle>,
     solicitations: u32,
 }
@@ -127,6 +129,7 @@ impl Preparation {
             used_ms: now_ms,
             rejections: BTreeMap::new(),
             rounds: 0,
+            futile_ms: None,
             obstacle: None,
             solicitations: 0,
         }
@@ -158,6 +161,7 @@ impl Preparation {
         };
         self.next_ms = now_ms + Backoff::from_ms(BACKOFF_MS, most_ms).delay_ms(self.rounds).max(least_ms);
         self.rounds = self.rounds.saturating_add(1);
+        self.futile_ms = self.rejections.is_empty().then_some(now_ms);
         self.rejections.clear();
         self.obstacle = (self.rounds >= ROUNDS_TOLERATED).then_some(obstacle);
     }
@@ -173,9 +177,12 @@ impl super::StewardedApp {
 impl Steward {
     /// Shortens the back-off of failed preparations, because a secret has changed and may have been the cause.
     pub(in crate::brain) fn retry_failed_preparations(&mut self, now_ms: u64) {
-        let services = self.stewarded.values_mut().flat_map(|stewarded| stewarded.preparations.values_mut());
-        for one in services.flat_map(|all| all.slots.values_mut()).filter(|one| one.obstacle.is_some()) {
-            one.next_ms = one.next_ms.min(now_ms + BACKOFF_MS);
+        for (app, stewarded) in &mut self.stewarded {
+            let preparations = stewarded.preparations.values_mut().flat_map(|all| all.slots.values_mut());
+            for preparation in preparations.filter(|preparation| preparation.obstacle.is_some()) {
+                preparation.next_ms = preparation.next_ms.min(now_ms + BACKOFF_MS);
+                self.timers.schedule(app, preparation.next_ms);
+            }
         }
     }
 
@@ -299,10 +306,25 @@ impl Steward {
             self.request_preparation(env, app, name, service, &mut one);
             self.preparations_mut(app, name).map(|all| all.slots.insert(slot, one));
         }
-        // Plan again within the poll interval even during a back-off, so that needed preparations count as used.
-        let all = self.preparations(app, name).into_iter().flat_map(|all| all.slots.values());
-        if let Some(next_ms) = all.map(|one| one.next_ms).min() {
-            self.timers.schedule(app, next_ms.min(now + POLL_MS));
+        self.schedule_preparations(now, app, name);
+    }
+
+    /// Arranges the next plan of a service that has preparations.
+    fn schedule_preparations(&mut self, now_ms: u64, app: &AppId, name: &str) {
+        let Some(all) = self.stewarded.get(app).and_then(|stewarded| stewarded.preparations.get(name)) else { return };
+        for preparation in all.slots.values() {
+            let is_blocked = preparation.obstacle.is_some() && preparation.target.is_none();
+            let is_needed = preparation.used_ms == now_ms;
+
+            if !is_blocked || !is_needed {
+                // Only further plans show whether the preparation is still in use.
+                self.timers.schedule(app, preparation.next_ms.min(now_ms + POLL_MS));
+            } else if preparation.futile_ms.is_some_and(|futile_ms| self.dormancy.is_quiet_since(futile_ms)) {
+                // The same ledger would give the same result. The periodic sweep repeats the round in any case.
+                self.dormancy.watch(app, preparation.next_ms);
+            } else {
+                self.timers.schedule(app, preparation.next_ms);
+            }
         }
     }
 
