@@ -2,9 +2,9 @@
 
 use std::cell::Cell;
 
-use rialto_protocol::model::ServiceSpec;
 use rialto_protocol::model::namespace::Quota;
 use rialto_protocol::model::resources::CPU_MILLIS;
+use rialto_protocol::model::{Mode, ServiceSpec};
 use rialto_protocol::wire::Message;
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -73,6 +73,49 @@ fn a_small_task_behind_more_large_ones_than_get_offers_is_woken() {
     cluster.scale("filler", 11);
     cluster.wait("the end of a task", 15_000, |cluster| cluster.all()["filler"] == 11);
     cluster.wait("the small task", 1_000, |cluster| cluster.all().contains_key("small"));
+}
+
+#[test]
+fn a_global_service_is_dormant_until_one_of_its_machines_has_room() {
+    let mut cluster = full_cluster();
+    deploy_many(&mut cluster, 1, &ServiceSpec { mode: Mode::Global, ..service(1, 1_000) });
+    assert_eq!(solicitations(&mut cluster, 70_000), 0);
+
+    // Each machine loses one task in turn.
+    for freed in 1..=3 {
+        cluster.scale("filler", 12 - freed as u32);
+        cluster.wait("the end of a task", 15_000, |cluster| cluster.all()["filler"] == 12 - freed);
+        cluster.wait("a global task", 1_000, |cluster| cluster.all().get("waits0") == Some(&freed));
+
+        cluster.run(10_000);
+        assert_eq!(solicitations(&mut cluster, 40_000), 0);
+    }
+}
+
+#[test]
+fn rollouts_that_lack_room_rest_until_a_task_ends() {
+    let mut cluster = TestCluster::new(1, 3);
+    cluster.deploy("filler", vec![("web", service(3, 3_000))]);
+    cluster.wait("a large task on each machine", 10_000, |cluster| cluster.running("filler") == 3);
+    deploy_many(&mut cluster, 20, &service(1, 10));
+
+    let events_per_minute = |cluster: &mut TestCluster| {
+        cluster.run(30_000);
+        let before = cluster.world.counts.happenings;
+        cluster.run(60_000);
+        cluster.world.counts.happenings - before
+    };
+    let idle = events_per_minute(&mut cluster);
+    deploy_many(&mut cluster, 20, &service(1, 3_500));
+    let blocked = events_per_minute(&mut cluster);
+    assert!(blocked < idle + 20 * 5, "{blocked} events, and {idle} without rollouts");
+
+    let starts = |cluster: &TestCluster| (0..20).map(|nth| cluster.starts(&format!("waits{nth}"))).sum::<usize>();
+    assert_eq!(starts(&cluster), 20, "the old tasks keep running");
+
+    cluster.scale("filler", 2);
+    cluster.wait("the end of a task", 15_000, |cluster| cluster.all()["filler"] == 2);
+    cluster.wait("a replacement within one back-off", 13_000, |cluster| starts(cluster) == 21);
 }
 
 #[test]

@@ -81,7 +81,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rialto_primitives::Backoff;
 
-use self::dormancy::{Dormancy, Retry};
+use self::dormancy::{Attempt, Dormancy, Retry};
 use self::migration::Migration;
 use self::pacing::{Lanes, Place, StopQuota};
 use self::service_state::{ServiceState, inherit_service_states};
@@ -220,6 +220,8 @@ pub(crate) struct Waiting {
     /// The monotonic end of the back-off, in ms.
     again_ms: u64,
     retry: Retry,
+    /// What the last retry was for. A retry can have an auction for each slot, and `count` is only that of the last.
+    attempt: Attempt,
     /// The position in the queue of pending services.
     pub(crate) rank: Rank,
     pub(crate) reasons: Vec<String>,
@@ -352,6 +354,7 @@ impl Steward {
                 }
             }
             // A machine that joined, left or was lost affects every plan.
+            self.dormancy.liveness_ms = env.cx.now().ms;
             self.review_dormancy_soon(env.cx.now().ms);
             self.schedule_all(env.cx.now().ms);
         }
@@ -453,6 +456,7 @@ impl Steward {
     /// Releases an app that was removed or has a new steward. Cancels its auctions and releases their reservations.
     fn release_app(&mut self, env: &mut Env, app: &AppId, stewarded: StewardedApp) {
         self.timers.cancel(app);
+        self.dormancy.watchers.remove(app);
         self.drop_former_holds(env);
         if env.state.documents().get(app).is_none_or(|document| document.deleted) {
             retention::delete_stewardship(env, app);
