@@ -37,6 +37,7 @@ mod spare;
 mod starts;
 mod stream;
 mod tenants;
+mod tenfold;
 mod tunnel;
 mod volume_move;
 
@@ -46,8 +47,8 @@ use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use clap::Parser;
 use clap::builder::PossibleValuesParser;
+use clap::{Parser, ValueEnum};
 use rialto_chaos::netns::{Binaries, Lab, Site, can_build, clear_on_interrupt, sweep};
 
 use results::Results;
@@ -63,6 +64,7 @@ const PARTS: &[&str] = &[
     "stream",
     "history",
     "revisions",
+    "tenfold",
     "graph",
     "ship",
     "image",
@@ -117,11 +119,14 @@ struct Arguments {
     /// Measure only this system in the parts nomad and nomad-death.
     #[arg(long, value_name = "SYSTEM")]
     side: Option<nomad::Side>,
+    /// The objects that grow in the part tenfold [default: all].
+    #[arg(long, value_delimiter = ',', value_name = "KIND")]
+    kinds: Vec<tenfold::Kind>,
     /// The duration of each run in the parts mirror, proxy, tunnel and spare.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// The directory of `rialtod` and `rialto` for the parts mounts, running, image, mirror, restore, proxy, tunnel, spare and
-    /// surges [default: that of this program].
+    /// The directory of `rialtod` and `rialto` for the parts mounts, running, tenfold, image, mirror, restore, proxy,
+    /// tunnel, spare and surges [default: that of this program].
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
     /// The directory of another build's programs for the part baseline, which is skipped without it.
@@ -217,6 +222,11 @@ fn main() -> Result<()> {
     }
     if arguments.wants("revisions") {
         revisions::measure(&mut results, arguments.samples(1_000, 5_000))?;
+    }
+    if arguments.wants("tenfold") {
+        let kinds = if arguments.kinds.is_empty() { tenfold::Kind::value_variants() } else { &arguments.kinds };
+        let lab = || arguments.equip(Lab::new(tenfold::MACHINES)?);
+        tenfold::measure(&mut results, lab, kinds, arguments.samples(2, 10))?;
     }
     if arguments.wants("graph") {
         graph::measure(&mut results, arguments.samples(3, 10))?;
