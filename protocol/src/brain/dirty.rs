@@ -132,7 +132,7 @@ impl Dirty {
 
     /// Marks the apps that mount a volume.
     fn mark_users_of(&mut self, state: &State, volume: &str) {
-        for (app, document) in state.documents().iter().filter(|(_, document)| !document.deleted) {
+        for (app, document) in state.apps_naming_volume(volume).into_iter().filter(|(_, document)| !document.deleted) {
             let mut names = document.spec.services.values().flat_map(|service| service.container.mounts.names(app));
             if names.any(|(name, _)| name == volume) {
                 self.mark_app(app.clone());

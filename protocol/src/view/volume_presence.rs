@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Reach, View};
 use crate::api::findings::Finding;
-use crate::base::ids::{ClaimId, PeerId, TaskId, VolumeId};
+use crate::base::ids::{AppId, ClaimId, PeerId, TaskId, VolumeId};
 use crate::brain::{revision_of, volumes};
 use crate::ledger::record::{Kind, RecordKey};
 use crate::membership::State;
@@ -43,14 +43,17 @@ impl View<'_> {
         let state = self.brain.state();
         let is_used = |volume: &&Volume| {
             let (namespace, name) = unqualify(&volume.name);
-            let owner = name.split_once('/').map(|(app, _)| app);
-            let mut documents = self.brain.documents().iter().filter(|(app, _)| app.namespace == namespace);
-            documents.any(|(app, document)| {
-                let mut services = document.spec.services.iter();
-                document.deleted && owner == Some(app.name.as_str())
-                    || services.any(|(service, spec)| {
-                        state.mounts_volume((app, service.as_str(), spec), spec.replicas.max(1), &volume.name)
-                    })
+            if let Some((owner, _)) = name.split_once('/') {
+                let id = |generation| AppId { namespace: namespace.into(), name: owner.into(), generation };
+                if self.brain.documents().range(id(0)..=id(u32::MAX)).any(|(_, document)| document.deleted) {
+                    return true;
+                }
+            }
+
+            state.apps_naming_volume(&volume.name).into_iter().any(|(app, document)| {
+                document.spec.services.iter().any(|(service, spec)| {
+                    state.mounts_volume((app, service.as_str(), spec), spec.replicas.max(1), &volume.name)
+                })
             })
         };
         self.brain.index().volumes.of(&self.brain.me()).filter(is_used).map(|volume| volume.id).collect()

@@ -130,12 +130,14 @@ pub(in crate::brain) fn with_addresses(env: &Env, app: &AppId, mut spec: AppSpec
 
 /// Whether any other service, or one of its replicas, has one of these virtual addresses.
 fn is_given(env: &Env, app: &AppId, service: &str, block: &RangeInclusive<u32>) -> bool {
-    env.state.documents().iter().filter(|(_, document)| !document.deleted).any(|(other, document)| {
-        document.spec.services.iter().any(|(name, one)| {
-            one.address.is_some_and(|address| overlap(&one.addresses_from(address), block))
-                && (other != app || name != service)
-        })
-    })
+    env.state.apps_near_addresses(block).into_iter().filter(|(_, document)| !document.deleted).any(
+        |(other, document)| {
+            document.spec.services.iter().any(|(name, one)| {
+                one.address.is_some_and(|address| overlap(&one.addresses_from(address), block))
+                    && (other != app || name != service)
+            })
+        },
+    )
 }
 
 /// Describes a conflict over a published port, either within the app or with another app.
@@ -226,7 +228,7 @@ pub(crate) fn shared_ports(env: &Env, only: Option<&str>) -> Vec<String> {
 
 /// The apps that use their ports, in name order. Finished single runs are excluded.
 pub(super) fn publishers(env: &Env) -> impl Iterator<Item = (&AppId, &AppSpec)> {
-    let living = env.state.documents().iter().filter(|(_, document)| !document.deleted);
+    let living = env.state.apps_with_host_ports().into_iter().filter(|(_, document)| !document.deleted);
     let busy = living.filter(|(_, document)| !document.spec.single_run || !document.has_outcomes());
     busy.map(|(app, document)| (app, &*document.spec))
 }
@@ -356,7 +358,7 @@ mod tests {
                 document.edit(EditorId::new(&brain.env.cx.me(), 1), &Edit::Spec(AppSpec { services, single_run }));
                 // Each app has an outcome, but only a single run is finished by that.
                 document.expand().insert("run".into(), BTreeMap::new());
-                brain.documents_mut().insert(app(name), Arc::new(document));
+                brain.env.state.insert_document(document);
             }
             assert_eq!(brain.view(brain.env.cx.now()).remarks(), expected, "{range:?}");
         }

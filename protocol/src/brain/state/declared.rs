@@ -5,21 +5,18 @@
 
 use super::State;
 use crate::base::ids::{AppId, TaskId};
-use crate::model::namespace::unqualify;
 use crate::model::options::DeclaredVolume;
 use crate::model::protection::{BackupPolicy, SnapshotPolicy};
 use crate::model::volume::Named;
 use crate::model::{AppSpec, ServiceSpec, VolumeOptions};
 
 impl State {
-    /// The services of a namespace's deployed apps. Single runs and frameworks set no options of volumes.
-    fn deployed_services<'a>(
-        &'a self,
-        namespace: &'a str,
-    ) -> impl Iterator<Item = (&'a AppId, &'a str, &'a ServiceSpec)> {
-        let documents = self.documents.iter().filter(move |(app, document)| {
-            app.namespace == namespace && !document.deleted && !document.spec.single_run && !app.is_framework()
-        });
+    /// The services of the deployed apps that may mount the volume with this stored name. Single runs and frameworks
+    /// set no options of volumes.
+    fn deployed_services(&self, stored: &str) -> impl Iterator<Item = (&AppId, &str, &ServiceSpec)> + use<'_> {
+        let documents = self.apps_naming_volume(stored).into_iter();
+        let documents =
+            documents.filter(|(app, document)| !document.deleted && !document.spec.single_run && !app.is_framework());
         documents.flat_map(|(app, document)| {
             document.spec.services.iter().map(move |(name, service)| (app, name.as_str(), service))
         })
@@ -29,7 +26,7 @@ impl State {
     /// volume without options.
     pub(crate) fn declared_volume(&self, stored: &str) -> Option<DeclaredVolume> {
         let mut found: Option<DeclaredVolume> = None;
-        for (app, name, service) in self.deployed_services(unqualify(stored).0) {
+        for (app, name, service) in self.deployed_services(stored) {
             let mounts = &service.container.mounts;
             for mount in &mounts.volumes {
                 let is_it = |named: &&Named| self.is_named((app, name, service), named, stored);
@@ -74,7 +71,7 @@ impl State {
     pub(crate) fn volume_options_clash(&self, app: &AppId, spec: &AppSpec) -> Option<String> {
         let own = spec.services.values().flat_map(ServiceSpec::volumes_with_options);
         own.filter(|(named, _)| matches!(named, Named::Shared { .. })).find_map(|(named, options)| {
-            let mut others = self.deployed_services(&app.namespace).filter(|(other, ..)| other.name != app.name);
+            let mut others = self.deployed_services(&named.stored(app)).filter(|(other, ..)| other.name != app.name);
             others.find_map(|(other, _, service)| {
                 let mut same = service.volumes_with_options().filter(|(its, _)| its.stored(other) == named.stored(app));
                 let keys = same.find_map(|(_, theirs)| contradiction((app, options), (other, theirs)))?;

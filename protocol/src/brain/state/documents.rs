@@ -72,7 +72,7 @@ impl State {
         if document.is_open() {
             self.mark_open(app);
         }
-        self.index_routes(app);
+        self.index_document(app);
         result
     }
 
@@ -138,7 +138,7 @@ impl State {
         if let Some(edition) = stored.edition.known().filter(same) {
             self.open.retain(|open| *open != change.app);
             self.documents.insert(change.app.clone(), edition.after.clone());
-            self.index_routes(&change.app);
+            self.index_document(&change.app);
             return Ok(true);
         }
         let moved = self.modify(&change.app, apply)?;

@@ -62,6 +62,7 @@ impl State {
         }
         let Some(table) = self.table(app) else {
             self.documents.remove(app);
+            self.index_uses(app);
             return self.frameworks.documents.remove(app).is_some();
         };
         let version = (table.header().stream, table.header().version);
@@ -70,6 +71,7 @@ impl State {
         }
         let document = Document::of_framework(app.clone(), table.app_spec(), !table.is_open());
         self.documents.insert(app.clone(), Arc::new(document));
+        self.index_uses(app);
         self.frameworks.documents.insert(app.clone(), version);
         true
     }

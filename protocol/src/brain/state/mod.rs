@@ -21,6 +21,7 @@
 //! - `summaries`: applies the summaries of services' use, and derives recommendations.
 //! - `routes`: indexes the routes, and decides which one gets a host and a path.
 //! - `subnets`: finds a subnet for a machine, or explains why there is none.
+//! - `uses`: finds the apps that use a volume, a virtual address or a host port.
 //! - `volumes`: applies the records about volumes, their sizes and their moves.
 //! - `queries`: lookups that several components and the views share.
 //! - `applied`: the typed change that a record makes.
@@ -50,6 +51,7 @@ mod sleep;
 mod subnets;
 mod summaries;
 mod tokens;
+mod uses;
 mod volumes;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -84,6 +86,7 @@ pub(crate) struct State {
     frameworks: frameworks::Frameworks,
     confined: confined::ConfinedRuns,
     routes: Arc<routes::RouteIndex>,
+    uses: Arc<uses::UseIndex>,
     /// Since when the successors of drained tasks have been ready, in monotonic ms. A claim has only its start time.
     ready_successors: BTreeMap<ClaimId, u64>,
     /// The health of the tasks that a drain has stopped while they were not ready. An ended claim has no health.
@@ -248,14 +251,20 @@ impl State {
     pub(super) fn truncate_document(&mut self, app: &AppId) {
         self.open.retain(|open| open != app);
         self.documents.insert(app.clone(), Arc::new(Document::remains(app.clone())));
-        self.index_routes(app);
+        self.index_document(app);
     }
 
     /// Removes an app's document.
     pub(super) fn remove_document(&mut self, app: &AppId) {
         self.open.retain(|open| open != app);
         self.documents.remove(app);
+        self.index_document(app);
+    }
+
+    /// Updates the indexes after a change to an app's document, or its removal.
+    fn index_document(&mut self, app: &AppId) {
         self.index_routes(app);
+        self.index_uses(app);
     }
 
     /// Deduplicates memory with the state of another brain in this process.
@@ -274,6 +283,7 @@ impl State {
         self.floor.clone_from(&other.floor);
         self.frameworks = other.frameworks.clone();
         self.routes = other.routes.clone();
+        self.uses = other.uses.clone();
         self.documents = other.documents.clone();
         self.close_documents();
         if self.index.vitals.is_empty() {
@@ -301,6 +311,12 @@ impl State {
 
     pub(super) fn documents_mut(&mut self) -> &mut Table<AppId, Arc<Document>> {
         &mut self.documents
+    }
+
+    pub(super) fn insert_document(&mut self, document: Document) {
+        let app = document.app.clone();
+        self.documents.insert(app.clone(), Arc::new(document));
+        self.index_document(&app);
     }
 
     pub(super) fn document_mut(&mut self, app: &AppId) -> &mut Document {

@@ -162,7 +162,7 @@ impl State {
     /// The services of live apps that refer to a volume and have replicas, as `app/service`.
     pub(crate) fn services_with(&self, name: &str) -> Vec<String> {
         let mut found = Vec::new();
-        for (app, document) in self.documents.iter().filter(|(_, document)| !document.deleted) {
+        for (app, document) in self.apps_naming_volume(name).into_iter().filter(|(_, document)| !document.deleted) {
             for (service, spec) in document.spec.services.iter().filter(|(_, spec)| spec.replicas > 0) {
                 if self.mounts_volume((app, service, spec), spec.replicas, name) {
                     found.push(format!("{}/{service}", app.name));
@@ -175,7 +175,8 @@ impl State {
     /// The deployed services without replicas that mount the volume with this stored name once they are started.
     pub(crate) fn stopped_services_with(&self, name: &str) -> Vec<String> {
         let mut found = Vec::new();
-        for (app, document) in self.documents.iter().filter(|(_, one)| !one.deleted && !one.spec.single_run) {
+        let documents = self.apps_naming_volume(name).into_iter();
+        for (app, document) in documents.filter(|(_, document)| !document.deleted && !document.spec.single_run) {
             for (service, spec) in document.spec.services.iter().filter(|(_, spec)| spec.replicas == 0) {
                 if !app.is_framework() && self.mounts_volume((app, service, spec), u32::MAX, name) {
                     found.push(format!("{}/{service}", app.name));

@@ -93,7 +93,8 @@ fn volume_creator(env: &Env, names: &[String]) -> Option<AppId> {
     if shared.is_empty() {
         return None;
     }
-    let living = env.state.documents().iter().filter(|(_, document)| !document.deleted);
+    let documents = shared.iter().flat_map(|name| env.state.apps_naming_volume(name));
+    let living = documents.filter(|(_, document)| !document.deleted);
     let uses = |app: &AppId, spec: &AppSpec| {
         let services = spec.services.values().filter(|service| service.replicas > 0);
         services.flat_map(|service| service.container.mounts.names(app)).any(|(name, _)| shared.contains(&&name))

@@ -78,7 +78,8 @@ pub(crate) fn tasks_tied_to<'a>(env: &'a Env, volume: &str) -> Vec<(TaskId, &'a 
         app.namespace == unqualify(volume).0 && !(app.is_framework() || document.deleted || document.spec.single_run)
     };
     let mut found = Vec::new();
-    for (app, document) in env.state.documents().iter().filter(|(app, document)| is_deployed(app, document)) {
+    let documents = env.state.apps_naming_volume(volume).into_iter();
+    for (app, document) in documents.filter(|(app, document)| is_deployed(app, document)) {
         for (name, service) in &document.spec.services {
             let slots: Vec<String> = match service.container.mounts.names(app).any(|(one, _)| one == volume) {
                 true => array::slots(None, service.replicas.clamp(1, MOVED_TASKS_MAX as u32 + 1)).collect(),
