@@ -183,10 +183,7 @@ impl Cluster {
             match self.kind {
                 Kind::Apps => self.deploy(&[], &name, &self.app_file(""))?,
                 Kind::Routes => self.deploy(&[], &name, &self.routed_app_file(&name))?,
-                Kind::Volumes => {
-                    let file = self.app_file("volumes: ['data:/data']") + "volumes: {data: {}}\n";
-                    self.deploy(&[], &name, &file)?;
-                }
+                Kind::Volumes => self.deploy(&[], &name, &self.app_file_with_volume())?,
                 Kind::Secrets => self.set_secret(&name, &format!("{number:064}"))?,
                 Kind::Namespaces => {
                     self.first().done(&["namespace", "create", &name, "--allow", "image=host"])?;
@@ -219,6 +216,10 @@ impl Cluster {
         };
         let deploy = format!("{{replicas: {replicas}, resources: {{reservations: {{cpus: '0.01', memory: 8m}}}}}}");
         format!("services:\n  web:\n    image: host\n    command: [forever]\n    deploy: {deploy}\n    {extra}\n")
+    }
+
+    fn app_file_with_volume(&self) -> String {
+        self.app_file("volumes: ['data:/data']") + "volumes: {data: {}}\n"
     }
 
     fn routed_app_file(&self, name: &str) -> String {
@@ -268,6 +269,7 @@ impl Cluster {
             let name = format!("extra-{}-{sample}", self.size);
             match self.kind {
                 Kind::Routes => self.deploy(&[], &name, &self.routed_app_file(&name)),
+                Kind::Volumes => self.deploy(&[], &name, &self.app_file_with_volume()),
                 Kind::History => self.deploy(&[], SUBJECT, &self.app_file(&format!("environment: [NAME={name}]"))),
                 _ => self.deploy(&[], &name, &self.app_file("")),
             }
