@@ -39,6 +39,7 @@
 //! | [`rights`] | Rights under hard limits |
 //! | [`permits`] | Permits under disruption budgets |
 //! | [`lease`] | Leases for tasks that must not run twice |
+//! | [`intake`] | The order in which a driver serves its queues, and the detection of overload |
 //! | [`event`], [`effect`] | Requests and replies, and the released forms of inputs and outputs |
 //! | [`trigger`], [`action`] | The inputs and outputs of a brain |
 //! | [`api`] | The types of the HTTP API, from [`rialto_data`] |
@@ -57,6 +58,7 @@ pub mod brain;
 pub mod compose;
 pub mod effect;
 pub mod event;
+pub mod intake;
 pub mod lease;
 pub mod market;
 pub mod membership;

@@ -6,15 +6,9 @@
 use std::collections::VecDeque;
 
 use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::wire::Message;
+use rialto_protocol::intake::{OVERTAKEN_MAX, is_dropped, overtakes};
 use rialto_protocol::{Event, Input};
 use tokio::sync::mpsc;
-
-/// Maximum number of inputs that heartbeats can overtake. Beyond it, the mesh waits.
-const OVERTAKEN_MAX: usize = 4_096;
-/// With this many overtaken inputs, further requests for bids are dropped. Their auctions would close before the bid, and
-/// they would fill the queue until no heartbeat gets in. A steward asks again for a task that it could not place.
-const SOLICITS_DROPPED_FROM: usize = OVERTAKEN_MAX / 2;
 
 /// An input that has left the queue ahead of its turn.
 pub(super) enum Early {
@@ -65,12 +59,10 @@ impl Inbox {
             let Ok(input) = self.channel.try_recv() else { break };
 
             match input {
-                Input::Event(event @ Event::Received { message: Message::Heartbeat { .. }, .. }) => {
-                    early.push(Early::Heartbeat(Box::new(event)));
+                Input::Event(Event::Received { from, message, verified }) if overtakes(&message) => {
+                    early.push(Early::Heartbeat(Box::new(Event::Received { from, message, verified })));
                 }
-                Input::Event(Event::Received { from, message: Message::Solicit(_), .. })
-                    if self.overtaken.len() >= SOLICITS_DROPPED_FROM =>
-                {
+                Input::Event(Event::Received { from, message, .. }) if is_dropped(&message, self.overtaken.len()) => {
                     early.push(Early::Dropped(from));
                 }
                 other => self.overtaken.push_back(other),
@@ -82,6 +74,8 @@ impl Inbox {
 
 #[cfg(test)]
 mod tests {
+    use rialto_protocol::wire::Message;
+
     use super::*;
 
     fn received(message: Message) -> Input {

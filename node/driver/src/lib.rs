@@ -10,12 +10,13 @@
 //!
 //! On an overloaded peer, turns and drains also end after a time, and heartbeats overtake other messages in the `inbox`.
 //! The reports of tasks and leases have a queue of their own, so they never wait for a backlog of messages or calls.
+//! [`rialto_protocol::intake`] has these rules, and detects the overload.
 //!
 //! The driver verifies signatures only for messages that the brain reports as new, so duplicates cost no cryptography.
 //!
 //! [`ports`] defines the outputs and `perform` dispatches actions to them. `pending` tracks requests, `changes`
 //! notifies watchers, [`counters`] counts rejected input, [`clock`] reads the time, and `wait` blocks the thread.
-//! `liveness_log` logs the machines that are marked down or return, and `load` detects an overload.
+//! `liveness_log` logs the machines that are marked down or return.
 //!
 //! `released` converts the released ports to the current ones.
 //!
@@ -29,7 +30,6 @@ pub mod events;
 pub mod handle;
 mod inbox;
 mod liveness_log;
-mod load;
 mod pending;
 mod perform;
 pub mod ports;
@@ -46,6 +46,9 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use rialto_protocol::effect::BadInput;
 use rialto_protocol::event::Request;
+use rialto_protocol::intake::{
+    DRAIN_MAX_MS, OVERTAKE_AFTER_MS, Overload, QueueDelay, ROUNDS_MAX, TURN_MAX, TURN_MAX_MS,
+};
 use rialto_protocol::{Action, Brain, Config, Event, Input, Now, Restored, Trigger};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -57,7 +60,6 @@ use crate::updates::Updates;
 use changes::Changes;
 use inbox::{Early, Inbox};
 use liveness_log::LivenessLog;
-use load::{Overload, QueueDelay};
 use pending::Pending;
 use ports::{DriverPorts, Ports};
 use wait::Waiter;
@@ -66,18 +68,8 @@ use wait::Waiter;
 pub const EVENTS_QUEUED_MAX: usize = 1_024;
 /// Maximum number of requests and reads queued for the brain. Callers wait when the queue is full.
 const CALLS_QUEUED_MAX: usize = 1_024;
-/// Maximum number of inputs taken from each queue before the deadline is checked.
-const BATCH_MAX: usize = 512;
-/// Maximum number of inputs taken from one queue in a row. Similar inputs run the same code, which is then cached.
-const TURN_MAX: usize = 32;
 /// How long actions wait for further input to be drained. The time is checked after each round of turns.
 const ACTIONS_WAIT: Duration = Duration::from_millis(4);
-/// A turn of messages or calls takes no further input after this time.
-const TURN_TIME_MAX: Duration = Duration::from_millis(50);
-/// A drain begins no further round after this time, because a refutation and the end of a task wait for the flush.
-const DRAIN_TIME_MAX: Duration = Duration::from_millis(500);
-/// Heartbeats overtake other messages once the mesh's queue has not been empty for this long.
-const OVERTAKE_AFTER: Duration = Duration::from_millis(200);
 
 /// The reason why the brain's thread ended.
 #[derive(Debug)]
@@ -271,7 +263,15 @@ impl Driver {
         let apps_ms = self.brain.view(now).reconciliation_delay_ms();
         let delay_ms = mesh_ms.max(calls_ms).max(apps_ms);
 
-        self.readings.set_load(delay_ms, self.overload.observe(now.ms, delay_ms));
+        let was_overloaded = self.overload.is_overloaded();
+        let is_overloaded = self.overload.observe(now.ms, delay_ms);
+        self.readings.set_load(delay_ms, is_overloaded);
+
+        if is_overloaded && !was_overloaded {
+            tracing::warn!(delay_ms, "this peer is overloaded, and refuses new work");
+        } else if was_overloaded && !is_overloaded {
+            tracing::info!("this peer has caught up, and accepts new work again");
+        }
     }
 
     /// The time until the brain's deadline or the next notification of watchers.
@@ -287,7 +287,7 @@ impl Driver {
         let Queues { mesh, events, calls, submissions, .. } = queues;
         let began = Instant::now();
         let mut performed_at = began;
-        for _ in 0..BATCH_MAX / TURN_MAX {
+        for _ in 0..ROUNDS_MAX {
             self.take_heartbeats_early(mesh);
             for report in turn(|| done.try_recv().ok()) {
                 self.on_durable(report)?;
@@ -305,7 +305,7 @@ impl Driver {
 
             let is_drained =
                 done.is_empty() && mesh.is_empty() && events.is_empty() && calls.is_empty() && submissions.is_empty();
-            if is_drained || began.elapsed() >= DRAIN_TIME_MAX {
+            if is_drained || began.elapsed() >= Duration::from_millis(DRAIN_MAX_MS) {
                 break;
             }
             if performed_at.elapsed() >= ACTIONS_WAIT {
@@ -318,7 +318,7 @@ impl Driver {
 
     /// Handles the heartbeats that wait behind a backlog. A short burst keeps its order.
     fn take_heartbeats_early(&mut self, mesh: &mut Inbox) {
-        if self.mesh_backlog_since.is_none_or(|since| since.elapsed() < OVERTAKE_AFTER) {
+        if self.mesh_backlog_since.is_none_or(|since| since.elapsed() < Duration::from_millis(OVERTAKE_AFTER_MS)) {
             return;
         }
         for early in mesh.look_ahead() {
@@ -418,7 +418,7 @@ fn turn<T>(next: impl FnMut() -> Option<T>) -> impl Iterator<Item = T> {
 fn timed_turn<T>(mut next: impl FnMut() -> Option<T>) -> impl Iterator<Item = T> {
     let mut began: Option<Instant> = None;
     turn(move || {
-        if began.is_some_and(|began| began.elapsed() >= TURN_TIME_MAX) {
+        if began.is_some_and(|began| began.elapsed() >= Duration::from_millis(TURN_MAX_MS)) {
             return None;
         }
         let input = next()?;

@@ -32,6 +32,7 @@ const LAYERS: &[&str] = &[
     "rights",
     "permits",
     "lease",
+    "intake",
     "event",
     "effect",
     "trigger",

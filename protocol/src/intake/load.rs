@@ -11,8 +11,8 @@ const OVERLOADED_AFTER_MS: u64 = 30_000;
 const RECOVERED_MS: u64 = 1_000;
 
 /// Measures the delay of a queue whose entries have no timestamps, by following its last entry to the front.
-#[derive(Default)]
-pub(super) struct QueueDelay {
+#[derive(Debug, Default)]
+pub struct QueueDelay {
     /// When the followed entry was the last one, in monotonic ms. `None` if the queue was empty.
     since_ms: Option<u64>,
     /// The remaining entries, up to and including the followed one.
@@ -43,29 +43,31 @@ impl QueueDelay {
 }
 
 /// Decides from the delays whether the peer is overloaded.
-#[derive(Default)]
-pub(super) struct Overload {
+#[derive(Debug, Default)]
+pub struct Overload {
     /// Since when every delay has been late, in monotonic ms.
     late_since_ms: Option<u64>,
     is_overloaded: bool,
 }
 
 impl Overload {
+    pub fn is_overloaded(&self) -> bool {
+        self.is_overloaded
+    }
+
     /// Records the current delay, and returns whether the peer is overloaded.
     pub fn observe(&mut self, now_ms: u64, delay_ms: u64) -> bool {
         if delay_ms < LATE_MS {
             self.late_since_ms = None;
-            if self.is_overloaded && delay_ms < RECOVERED_MS {
+            if delay_ms < RECOVERED_MS {
                 self.is_overloaded = false;
-                tracing::info!("this peer has caught up, and accepts new work again");
             }
             return self.is_overloaded;
         }
 
         let since_ms = *self.late_since_ms.get_or_insert(now_ms);
-        if !self.is_overloaded && now_ms >= since_ms + OVERLOADED_AFTER_MS {
+        if now_ms >= since_ms + OVERLOADED_AFTER_MS {
             self.is_overloaded = true;
-            tracing::warn!(delay_ms, "this peer is overloaded, and refuses new work");
         }
         self.is_overloaded
     }
