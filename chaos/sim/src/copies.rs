@@ -1,7 +1,7 @@
 //! What tests see of the engine's block volumes, and the invariants of their copies.
 
+use rialto_foresee::engine::Copies;
 use rialto_foresee::engine::copies::{Key, SimCopy};
-use rialto_foresee::engine::{Copies, Runtime};
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::model::TaskSpec;
@@ -49,13 +49,12 @@ impl World {
 
     /// Passes an input to a brain, unless its daemon is down or paused.
     pub fn tell(&mut self, machine: usize, input: Input) {
-        let target = &mut self.machines[machine];
-        let now = target.now(self.now_us);
-        let Some(brain) = target.brain.as_mut().filter(|_| !target.paused) else { return };
-        let actions = brain.react(now, input.into());
+        let target = &self.machines[machine];
+        if !target.is_up() || target.paused {
+            return;
+        }
         self.trace.mix(machine as u64);
-        self.perform(machine, actions);
-        self.arm(machine);
+        self.react(machine, input.into());
     }
 
     /// Whether a task's writes fail or wait, because one of its volumes has another primary.

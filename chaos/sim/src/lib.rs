@@ -33,7 +33,7 @@
 //! | Frameworks, also as a run of its own | [`frameworks`] |
 //! | Notifications, sources, certificates, scheduled backups, image copies and confined runs | [`duties`] |
 //! | Many runs | [`parallel`] |
-//! | Event loop and driver | [`world`], `driver`, `perform`, `newer_messages`, `joining`, `links`, `leases` |
+//! | Event loop and driver | [`world`], `driver`, `perform`, [`slow_peers`], `newer_messages`, `joining`, `links`, `leases` |
 //! | Simulated parts | [`machine`], `copies`, [`disk`], [`disk_use`], [`usage`], [`executor`], [`preparation`], [`network`], `sites`, [`places`], [`signing`], [`rng`] |
 //! | Inputs | [`workload`], `tenants`, `ranges`, [`faults`], [`scenario`], `disk_faults`, `corruption`, `clones`, `hostile`, `restore` |
 //! | Checks | [`invariants`], [`oracle`], [`injected_bug`] |
@@ -85,6 +85,7 @@ pub mod scenario;
 mod sites;
 pub mod size;
 pub mod sleep;
+pub mod slow_peers;
 pub mod spare;
 mod steps;
 pub mod stop_order;

@@ -24,6 +24,7 @@ use crate::network::Network;
 use crate::queue::Queue;
 use crate::rng::SimRng;
 use crate::signing::Signer;
+use crate::slow_peers::SlowPeer;
 use crate::trace::Trace;
 use crate::volume_data::VolumeData;
 
@@ -44,6 +45,8 @@ pub(super) enum SimEvent {
     DeliverNewer { from: usize, to: usize, process: u64, message: PeerMessage },
     /// A proof ends, or a machine is dialled.
     Place { machine: usize, process: u64, fact: Box<rialto_protocol::model::place::PlaceFact> },
+    /// A slow peer has finished a step.
+    Serve { machine: usize, process: u64 },
     /// A paused daemon resumes.
     Resume { machine: usize, process: u64 },
     /// A daemon exits because its identity is retired.
@@ -104,6 +107,8 @@ pub struct World {
     pub earlier: BTreeSet<usize>,
     /// The machines whose ledger is corrupted.
     pub(super) corrupted: BTreeMap<usize, Corruption>,
+    /// The machines whose brains take time.
+    pub(super) slow_peers: BTreeMap<usize, SlowPeer>,
     pub promises: Invariants,
     /// The model of the lock group.
     pub locks: LockGroup,
@@ -145,6 +150,7 @@ impl World {
             now_us: 1_000_000,
             queue: Queue::default(),
             corrupted: BTreeMap::new(),
+            slow_peers: BTreeMap::new(),
             promises: Invariants::new(machines.len()),
             locks: LockGroup::default(),
             volume_data: VolumeData::default(),
@@ -225,6 +231,7 @@ impl World {
             SimEvent::Deliver { from, to, process, message } => self.deliver(from, to, process, message),
             SimEvent::DeliverNewer { from, to, process, message } => self.deliver_newer(from, to, process, message),
             SimEvent::Place { machine, process, fact } => self.deliver_place(machine, process, fact),
+            SimEvent::Serve { machine, process } => self.serve(machine, process),
             SimEvent::Resume { machine, process } => self.resume(machine, process),
             SimEvent::Retired { machine, process } => self.retire(machine, process),
             SimEvent::Repair { machine, process } => self.poll_repair(machine, process),
@@ -236,7 +243,6 @@ impl World {
 
     /// Passes an event to a brain, or queues it while the daemon is paused.
     pub(super) fn feed(&mut self, machine: usize, mut event: Event) {
-        let now = self.machines[machine].now(self.now_us);
         let target = &mut self.machines[machine];
         if target.paused {
             target.waiting.push_back(event);
@@ -251,9 +257,7 @@ impl World {
         if self.trace.print {
             crate::trace_format::event(&self.trace, self.now_us, &target.name, &event);
         }
-        let actions = brain.react(now, event.into());
-        self.perform(machine, actions);
-        self.arm(machine);
+        self.react(machine, event.into());
     }
 
     /// Sends a request to a brain. The response appears in [`World::answers`] with the same ticket.
@@ -270,15 +274,15 @@ impl World {
 
     /// Like [`World::ask`], for any request. A daemon that is down or paused does not get it.
     pub fn submit(&mut self, machine: usize, ticket: u64, request: ClientRequest) {
-        let now = self.machines[machine].now(self.now_us);
         let target = &mut self.machines[machine];
-        let Some(brain) = target.brain.as_mut().filter(|_| !target.paused) else { return };
+        if !target.is_up() || target.paused {
+            return;
+        }
         target.next_request += 1;
         target.asked.insert(target.next_request, Requester::Outside { ticket, change: None });
-        let actions = brain.react(now, Trigger::Request { id: target.next_request, request });
+        let id = target.next_request;
         self.trace.mix(machine as u64);
-        self.perform(machine, actions);
-        self.arm(machine);
+        self.react(machine, Trigger::Request { id, request });
     }
 
     /// Sends a request to a brain and runs until it responds. Returns `None` if it does not within ten seconds.

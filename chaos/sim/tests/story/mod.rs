@@ -78,6 +78,7 @@ mod size;
 mod sizing;
 mod sleep;
 mod slow_links;
+mod slow_peers;
 mod sources;
 mod spare;
 mod standing_forecast;
