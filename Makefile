@@ -28,7 +28,7 @@
 # make bench-locks  the lock group compared with etcd (BENCH=--quick for a short run)
 # make openb        GPU packing on a production trace (OPENB=DIR)
 # make yardstick    the failure detector compared with SWIM (YARDSTICK="--machines 100" for a short run)
-# make size         traffic and cost with 100, 1,000 and 10,000 simulated peers; takes 20 minutes and 9 GiB
+# make size         traffic and cost with 100, 1,000 and 10,000 simulated peers, and with waiting jobs; takes 20 minutes and 9 GiB
 
 # The quotes are for the shell.
 TARGET_DIR := "$(or $(CARGO_TARGET_DIR),target)"
@@ -179,6 +179,7 @@ yardstick: setup
 size: setup
 	$(call release,size)
 	for seed in 1 2 3; do $(TARGET)/size --peers 200 --tasks 1000 --split 600 --seed $$seed || exit 1; done
+	$(TARGET)/size --peers 200 --tasks 0 --waiting 10000 --settle 60 --idle 60 --kinds
 	$(TARGET)/size --peers 100 --tasks 1000 --settle 60 --idle 30 --load 10 --kinds
 	$(TARGET)/size --peers 1000 --tasks 10000 --settle 60 --idle 30 --load 10 --kinds
 	$(TARGET)/size --peers 10000 --tasks 50000 --settle 20 --idle 30 --load 10 --kinds

@@ -2,11 +2,13 @@
 //!
 //! It prints the traffic per peer when idle and under load, the cost of events, the size of the ledger, and the time
 //! that one record takes to reach all peers. With `--short`, it measures single peers under a load of short tasks.
+//! With `--waiting`, it measures a full cluster in which jobs wait.
 
 mod framework;
 mod heap;
 mod meter;
 mod short_tasks;
+mod waiting;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -69,6 +71,12 @@ struct Args {
     /// Interval between the reports on short tasks, in simulated seconds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     every: u64,
+    /// Instead of the load phase, fill the cluster and let this many jobs wait. Use it with `--tasks 0`.
+    #[arg(long, value_name = "JOBS", conflicts_with_all = ["split", "short"])]
+    waiting: Option<usize>,
+    /// How long the waiting jobs are measured, in simulated seconds. The default includes their ageing and a retry of each.
+    #[arg(long, default_value_t = 1_200, requires = "waiting", value_parser = clap::value_parser!(u64).range(1..))]
+    wait: u64,
     /// Random seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -98,6 +106,9 @@ fn main() -> ExitCode {
     if let Some(seconds) = args.split {
         split(&mut cluster, &args, seconds);
         return ExitCode::SUCCESS;
+    }
+    if let Some(jobs) = args.waiting {
+        return waiting::run(&mut cluster, &args, jobs);
     }
     phase(&mut cluster, &args, "settling", args.settle, |_, _| {});
     phase(&mut cluster, &args, "idle", args.idle, |_, _| {});
@@ -139,16 +150,17 @@ fn running(cluster: &LargeCluster, args: &Args) -> usize {
     view.tasks(&Default::default()).iter().filter(|row| row.state == "running").count()
 }
 
-/// Runs a phase of `seconds`, calls `each` ten times per second, and prints the counters.
+/// Runs a phase of `seconds`, calls `each` ten times per second, and prints the counters. Returns the size of all IP
+/// packets that were sent.
 fn phase(
     cluster: &mut LargeCluster,
     args: &Args,
     name: &str,
     seconds: u64,
     mut each: impl FnMut(&mut LargeCluster, u64),
-) {
+) -> u64 {
     if seconds == 0 {
-        return;
+        return 0;
     }
     cluster.tally = Tally::default();
     cluster.take_sent_bytes();
@@ -168,6 +180,7 @@ fn phase(
         kbps(percentile(&sent, 0.9)),
         kbps(percentile(&sent, 1.0)),
     );
+    sent.iter().sum()
 }
 
 fn print_result(cluster: &LargeCluster, tally: &Tally, name: &str, seconds: u64, took: (Duration, f64), args: &Args) {
