@@ -325,6 +325,10 @@ impl Brain {
         self.cluster.place_tick(&mut self.env, &mut self.agent);
         self.deliver_changes();
         self.env.accounts_tick();
+        if self.env.state.has_rising_ranks() {
+            let wall = self.env.majority_now().wall;
+            self.env.state.age_queue(wall);
+        }
 
         // This daemon's identity. Its tasks are not resumed while it is unsure of that.
         self.identity.tick(

@@ -76,6 +76,23 @@ fn a_small_task_behind_more_large_ones_than_get_offers_is_woken() {
 }
 
 #[test]
+fn a_service_gains_rank_without_a_write() {
+    let mut cluster = full_cluster();
+    deploy_many(&mut cluster, 1, &service(1, 1_000));
+    cluster.run(280_000);
+
+    // Its rank rises after five minutes, and then equals that of the newer service.
+    let before = cluster.world.counts.commits;
+    cluster.run(20_000);
+    assert_eq!(cluster.world.counts.commits, before);
+
+    cluster.deploy("newer", vec![("web", ServiceSpec { priority: 1, ..service(1, 1_000) })]);
+    cluster.run(10_000);
+    cluster.scale("filler", 11);
+    cluster.wait("the older service", 15_000, |cluster| cluster.running("waits0") == 1);
+}
+
+#[test]
 fn a_new_spec_wakes_a_dormant_service() {
     let mut cluster = TestCluster::new(1, 3);
     deploy_many(&mut cluster, 1, &service(1, 9_000));

@@ -222,7 +222,7 @@ impl State {
         }
 
         let (app, stewardship): (AppId, Stewardship) = typed(cx, owner, value)?;
-        self.index.stewardship(owner, app.clone(), stewardship);
+        self.record_stewardship(owner, app.clone(), stewardship);
         Some(Applied::Status { app })
     }
 

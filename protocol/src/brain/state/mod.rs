@@ -3,6 +3,7 @@
 //! Other components read this state through [`State::ledger`], [`State::index`] and [`State::documents`], and change it
 //! only through the methods here.
 //!
+//! - `ageing`: raises the ranks of pending services as they wait.
 //! - `apply`: decodes each kind of record, updates the index and the documents, and returns what changed.
 //! - `certificates`: applies the records about the certificates of routes.
 //! - `claims`: applies claims.
@@ -26,6 +27,7 @@
 //! - `applied`: the typed change that a record makes.
 //! - `machines`: applies the records that describe, admit and remove machines.
 
+mod ageing;
 mod applied;
 mod apply;
 mod certificates;
@@ -52,13 +54,13 @@ mod summaries;
 mod tokens;
 mod volumes;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::ids::{AppId, ClaimId, KeyId, PeerId};
 use crate::base::table::Table;
 use crate::ledger::floor::ProtocolFloor;
-use crate::ledger::index::{LedgerIndex, Queued, ReceivedClockReport, Stewardship};
+use crate::ledger::index::{LedgerIndex, Queued, ReceivedClockReport};
 use crate::ledger::record::{Frame, RecordKey, Stored};
 use crate::ledger::replica::MergeResult;
 use crate::ledger::store_op::StoreOp;
@@ -68,6 +70,7 @@ use crate::model::constraint::Constraint;
 use crate::model::{AppSpec, Health, ServiceSpec};
 use crate::placement::mix::Mix;
 use crate::placement::scarcity::Scarcity;
+pub(super) use ageing::aged;
 pub(super) use applied::{Applied, ClaimChange};
 pub(super) use apply::{SETTLE_MS, Value, app_of_change};
 pub(super) use confined::{ConfinedRun, Stage};
@@ -88,6 +91,8 @@ pub(crate) struct State {
     ready_successors: BTreeMap<ClaimId, u64>,
     /// The health of the tasks that a drain has stopped while they were not ready. An ended claim has no health.
     unready_at_stop: BTreeMap<ClaimId, Health>,
+    /// The stewardship records whose ranks still rise, each with the time of the next rise in ms since the Unix epoch.
+    rises: BTreeSet<(u64, AppId, PeerId)>,
     /// The highest protocol floor of any owner.
     floor: Option<ProtocolFloor>,
     /// Documents that are open in memory, least recently used first.
@@ -173,11 +178,6 @@ impl State {
         vitals: ReceivedClockReport,
     ) -> Option<ReceivedClockReport> {
         self.index.vitals.insert(owner, vitals)
-    }
-
-    /// Records a steward's status for an app.
-    pub(super) fn record_stewardship(&mut self, owner: PeerId, app: AppId, stewardship: Stewardship) {
-        self.index.stewardship(owner, app, stewardship);
     }
 
     /// Adds a change record to an app's history. Returns `false` if it was there already.
@@ -271,6 +271,7 @@ impl State {
         self.shared = true;
         self.ledger = other.ledger.clone();
         self.index = other.index.clone();
+        self.rises.clone_from(&other.rises);
         self.floor.clone_from(&other.floor);
         self.frameworks = other.frameworks.clone();
         self.routes = other.routes.clone();

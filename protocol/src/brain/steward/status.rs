@@ -9,12 +9,13 @@ use crate::brain::context::Urgency;
 use crate::brain::edits;
 use crate::brain::env::Env;
 use crate::brain::rules::Hold;
+use crate::brain::state::aged;
 use crate::ledger::Edit;
 use crate::ledger::index::{Pending, Stewardship};
 use crate::ledger::record::Kind;
 use crate::model::{AppSpec, Outcome, ServiceSpec};
-use crate::wire::PROTOCOL_SAFETY;
 use crate::wire::market::Award;
+use crate::wire::{PROTOCOL_SAFETY, PROTOCOL_V6};
 
 /// Maximum number of outcomes in one change.
 const OUTCOMES_MAX: usize = 500;
@@ -132,6 +133,10 @@ impl Steward {
         if stewarded.record.as_ref() == Some(&record) || (stewarded.record.is_none() && !worth_it) {
             return;
         }
+        if stewarded.record.as_ref().is_some_and(|written| has_only_aged(env, written, &record)) {
+            stewarded.record = Some(record);
+            return;
+        }
         if now < stewarded.record_ms + RECORD_MS && stewarded.record_ms > 0 {
             self.timers.schedule(app, stewarded.record_ms + RECORD_MS);
             return;
@@ -145,6 +150,16 @@ impl Steward {
         env.publish_run(app);
         env.cx.write(Kind::STEWARDSHIP, &app.to_string(), Some(value), Urgency::Ordinary);
     }
+}
+
+/// Whether every peer can derive a record from the written one. Older peers do not raise ranks themselves.
+fn has_only_aged(env: &Env, written: &Stewardship, record: &Stewardship) -> bool {
+    if record.pending.is_empty() {
+        return false;
+    }
+
+    let wall = env.majority_now().wall;
+    aged(written, wall) == aged(record, wall) && env.state.older_than(PROTOCOL_V6).is_empty()
 }
 
 /// Whether an app's cursors go into the stewardship record, where each replaces the last. Older peers read only the
