@@ -1,6 +1,9 @@
 //! Measures the traffic of a full cluster in which many jobs wait, and compares it with that of the idle cluster.
 //!
 //! The namespaces fill the machines in equal parts, so none may preempt another. Each job is an app with one task.
+//!
+//! A deploy whose job has not started ends at its progress deadline, with one record for its result. That period is
+//! measured separately, and the limit applies to the wait after it.
 
 use std::process::ExitCode;
 
@@ -10,6 +13,7 @@ use rialto_protocol::model::access::{Role, Scope};
 use rialto_protocol::model::namespace::Namespace;
 use rialto_protocol::model::policy::Policy;
 use rialto_protocol::model::resources::CPU_MILLIS;
+use rialto_protocol::model::rollout::PROGRESS_MS;
 use rialto_protocol::model::{AppSpec, Resources, Restart, ServiceSpec};
 use rialto_sim::SimRng;
 use rialto_sim::size::LargeCluster;
@@ -39,10 +43,16 @@ pub fn run(cluster: &mut LargeCluster, args: &Args, jobs: usize) -> ExitCode {
         }
     });
     phase(cluster, args, "settling", args.settle, |_, _| {});
+    let deadline_bytes = phase(cluster, args, "deadlines", PROGRESS_MS / 1_000, |_, _| {});
     let waiting_bytes = phase(cluster, args, "waiting", args.wait, |_, _| {});
 
     let pending = cluster.brain(0).view(cluster.now()).status().tasks_pending as usize;
-    let ratio = (waiting_bytes as f64 / args.wait as f64) / (idle_bytes as f64 / args.idle as f64);
+    let over_idle = |bytes: u64, seconds: u64| (bytes as f64 / seconds as f64) / (idle_bytes as f64 / args.idle as f64);
+    let ratio = over_idle(waiting_bytes, args.wait);
+    println!(
+        "until the deploys have ended: {:.2} times the idle traffic",
+        over_idle(deadline_bytes, PROGRESS_MS / 1_000)
+    );
     println!("{pending} of {jobs} jobs wait, with {ratio:.2} times the idle traffic (at most {RATIO_MAX})");
     if pending == jobs && ratio <= RATIO_MAX { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
