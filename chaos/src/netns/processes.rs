@@ -125,15 +125,11 @@ pub(crate) fn memory(pid: u32) -> Option<(u64, u64)> {
     Some((field("Rss:")?, field("Pss:")?))
 }
 
-/// The CPU time of all threads of a process. It comes from `schedstat`, because the ticks in `stat` are too coarse for
-/// an idle peer.
+/// The CPU time of all threads of a process, also those that have ended. The ticks in `/proc` are too coarse for an idle
+/// peer.
 pub fn processor_time(pid: u32) -> Option<Duration> {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
-    let time = |thread: std::fs::DirEntry| -> Option<u64> {
-        let stat = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
-        stat.split_whitespace().next()?.parse().ok()
-    };
-    Some(Duration::from_nanos(threads.filter_map(time).sum()))
+    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid as i32)).ok()?;
+    Some(clock.now().ok()?.into())
 }
 
 fn pids() -> impl Iterator<Item = i32> {

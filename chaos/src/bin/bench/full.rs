@@ -11,6 +11,7 @@ use rialto_chaos::netns::{Lab, Machine, until};
 
 use crate::Server;
 use crate::results::{Results, Target};
+use crate::tenfold::peer_cpu_time;
 
 pub const PEERS: usize = 3;
 const TASKS_PER_APP: usize = 3;
@@ -194,8 +195,4 @@ fn count_events(lab: &Lab, text: &str) -> Result<f64> {
         count += events.matches(text).count();
     }
     Ok(count as f64)
-}
-
-fn peer_cpu_time(machine: &Machine) -> Result<Duration> {
-    machine.processor_time().context("the peer has exited")
 }

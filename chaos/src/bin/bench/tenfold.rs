@@ -8,8 +8,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
-use nix::time::clock_getcpuclockid;
-use nix::unistd::Pid;
 use rialto_chaos::netns::{GitServer, Lab, Machine};
 
 use crate::history::largest_memory;
@@ -309,10 +307,8 @@ fn timed(what: &str, duration: f64, cpu_time: f64, growth: Target) -> [Cost; 2] 
     ]
 }
 
-/// Unlike [`Machine::processor_time`], this includes the threads that have ended, which many do during a rest.
-fn peer_cpu_time(machine: &Machine) -> Result<Duration> {
-    let pid = machine.pid().with_context(|| format!("the peer of {} does not run", machine.name()))?;
-    Ok(clock_getcpuclockid(Pid::from_raw(pid as i32))?.now()?.into())
+pub fn peer_cpu_time(machine: &Machine) -> Result<Duration> {
+    machine.processor_time().with_context(|| format!("the peer of {} does not run", machine.name()))
 }
 
 fn milliseconds(duration: Duration) -> f64 {
