@@ -60,7 +60,7 @@ pub fn run(cluster: &mut LargeCluster, args: &Args, jobs: usize) -> ExitCode {
 /// Creates the namespaces, and has their services take all CPU.
 fn fill(cluster: &mut LargeCluster, rng: &mut SimRng) {
     for number in 0..NAMESPACES {
-        let mut namespace = Namespace::new(&namespace_name(number));
+        let mut namespace = Namespace::new(namespace_name(number));
         namespace.policy = Policy::unrestricted();
         cluster.ask(0, Request::SetNamespace(namespace));
     }
@@ -94,7 +94,7 @@ fn tasks(replicas: u32) -> ServiceSpec {
 fn deploy(cluster: &mut LargeCluster, rng: &mut SimRng, namespace: usize, app: String, service: ServiceSpec) {
     let spec = AppSpec { services: [("work".to_string(), service)].into(), single_run: false };
     let request = Request::Deploy { change: ChangeId(rng.bytes()), author: "ops".into(), app, spec };
-    let scope = Scope::new(&namespace_name(namespace), "ops", Role::Admin);
+    let scope = Scope::new(namespace_name(namespace), "ops", Role::Admin);
 
     let peer = rng.below(cluster.len() as u64) as usize;
     cluster.ask(peer, Request::Scoped { scope, request: Box::new(request) });
