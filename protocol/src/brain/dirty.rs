@@ -119,6 +119,7 @@ impl Dirty {
             Applied::Suspicion { .. }
             | Applied::TokenRevocationLost { .. }
             | Applied::Shortage { .. }
+            | Applied::DiskUse
             | Applied::Claim(_)
             | Applied::Bundle(_)
             | Applied::Receipt { .. } => {}

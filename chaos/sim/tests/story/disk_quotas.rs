@@ -9,6 +9,8 @@ use rialto_protocol::view::TaskFilter;
 use rialto_sim::disk_use::{WRITES, Written};
 use rialto_sim::test_cluster::{TestCluster, service};
 
+use super::dormancy::events_per_minute;
+
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
@@ -81,6 +83,24 @@ fn replicas_get_volumes_only_up_to_the_limit() {
         cluster.set_quota("team", limit(5 * GIB));
         cluster.wait("all replicas", 30_000, |cluster| cluster.running("db") == 5);
     }
+}
+
+#[test]
+fn tasks_that_exceed_the_limit_rest_until_it_rises() {
+    let mut cluster = cluster(1, 3);
+    cluster.set_quota("team", limit(GIB));
+    let idle = events_per_minute(&mut cluster);
+
+    for nth in 0..20 {
+        cluster.deploy_in("team", &format!("db{nth}"), vec![("db", sized(1, "data", 2 * GIB))]);
+        cluster.run(20);
+    }
+    let held = events_per_minute(&mut cluster);
+    assert!(waits(&cluster, "db0", "has a disk limit of 1 GiB"));
+    assert!(held < idle + 20 * 5, "{held} events, and {idle} without waiting tasks");
+
+    cluster.set_quota("team", limit(100 * GIB));
+    cluster.wait("all tasks", 10_000, |cluster| cluster.running_in("team") == 20);
 }
 
 #[test]

@@ -45,6 +45,14 @@ fn solicitations(cluster: &mut TestCluster, ms: u64) -> usize {
     SENT.take()
 }
 
+/// Lets the cluster settle, and counts the simulator's events in the following minute.
+pub(super) fn events_per_minute(cluster: &mut TestCluster) -> u64 {
+    cluster.run(30_000);
+    let before = cluster.world.counts.happenings;
+    cluster.run(60_000);
+    cluster.world.counts.happenings - before
+}
+
 #[test]
 fn a_quiet_full_cluster_holds_no_auctions_and_the_end_of_a_task_wakes_few_apps() {
     let mut cluster = full_cluster();
@@ -99,12 +107,6 @@ fn rollouts_that_lack_room_rest_until_a_task_ends() {
     cluster.wait("a large task on each machine", 10_000, |cluster| cluster.running("filler") == 3);
     deploy_many(&mut cluster, 20, &service(1, 10));
 
-    let events_per_minute = |cluster: &mut TestCluster| {
-        cluster.run(30_000);
-        let before = cluster.world.counts.happenings;
-        cluster.run(60_000);
-        cluster.world.counts.happenings - before
-    };
     let idle = events_per_minute(&mut cluster);
     deploy_many(&mut cluster, 20, &service(1, 3_500));
     let blocked = events_per_minute(&mut cluster);

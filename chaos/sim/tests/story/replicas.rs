@@ -100,6 +100,24 @@ fn a_replica_waits_for_its_machine_while_the_others_carry_on() {
 }
 
 #[test]
+fn the_release_of_its_volume_wakes_a_replica_that_has_waited_long() {
+    // The steward's sweep comes every 30 s, so it cannot explain both results.
+    for waited_ms in [120_000, 135_000] {
+        let mut cluster = TestCluster::new(3, 4);
+        cluster.deploy("shop", vec![("db", database("deploy: {replicas: 3}"))]);
+        runs(&mut cluster, 3);
+        let first = homes(&cluster);
+        cluster.at = first["3"].0;
+        cluster.world.crash(first["1"].0, true);
+        cluster.run(waited_ms);
+        assert_eq!(homes(&cluster).len(), 2);
+
+        cluster.world.call(cluster.at, Request::VolumeRelease { name: "shop/data-1".into() }).unwrap().unwrap();
+        cluster.wait("a new first replica", 10_000, |cluster| homes(cluster).len() == 3);
+    }
+}
+
+#[test]
 fn replicas_start_in_order_and_a_bad_first_one_can_be_replaced() {
     let mut cluster = TestCluster::new(4, 3);
     let checked = |how: &str| {

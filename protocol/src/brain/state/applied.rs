@@ -101,6 +101,8 @@ pub(in crate::brain) enum Applied {
         before: u64,
         size: u64,
     },
+    /// A machine's measurement of a namespace's disk use.
+    DiskUse,
     /// The snapshots of a volume, or the failure of its schedule.
     Snapshots,
     /// A move from the machine `owner`. `record` is the last version if the move was deleted.

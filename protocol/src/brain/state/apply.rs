@@ -161,7 +161,7 @@ impl State {
     fn read_disk_use(&mut self, cx: &mut Context, owner: PeerId, id: &str, value: Option<&[u8]>) -> Option<Applied> {
         let disk_use = checked(cx, owner, value, DiskUse::is_valid)?;
         self.index.disk_uses.take(owner, id, disk_use);
-        None
+        Some(Applied::DiskUse)
     }
 
     fn read_copy_support(&mut self, cx: &mut Context, owner: PeerId, value: Option<&[u8]>) -> Option<Applied> {

@@ -4,6 +4,7 @@
 //! is never preempted, so an excess could not be corrected later.
 
 use super::Steward;
+use super::dormancy::Recheck;
 use crate::base::ids::AppId;
 use crate::brain::env::Env;
 use crate::brain::rules::{self, VolumeSizes};
@@ -11,20 +12,22 @@ use crate::model::ServiceSpec;
 use crate::model::resources::DISK_BYTES;
 use crate::steward::reconcile::{Plan, Wait};
 
-/// The interval at which a slot that is held back is checked again, in ms.
-const RECHECK_MS: u64 = 1_000;
-
 impl Steward {
     /// Takes those slots out of a plan. They do not join the queue, because no machine's capacity would help them.
-    pub(super) fn withhold_for_disk(&self, env: &Env, service: (&AppId, &str, &ServiceSpec), plan: &mut Plan) {
+    pub(super) fn withhold_for_disk(
+        &self,
+        env: &Env,
+        service: (&AppId, &str, &ServiceSpec),
+        plan: &mut Plan,
+    ) -> Option<Recheck> {
         if plan.missing.is_empty() || env.shares().is_none() {
-            return;
+            return None;
         }
         let mut holds = match rules::overuse_hold(env, service) {
             Some(hold) => vec![Some(hold); plan.missing.len()],
             None => self.volume_holds(env, service, plan),
         };
-        let Some(first) = holds.iter().flatten().next().cloned() else { return };
+        let first = holds.iter().flatten().next().cloned()?;
         if service.2.gang && plan.together {
             holds.fill(Some(first));
         }
@@ -34,8 +37,9 @@ impl Steward {
                 None => plan.missing.push(slot),
             }
         }
-        let due_ms = env.cx.now().ms + RECHECK_MS;
-        plan.look_ms = Some(plan.look_ms.map_or(due_ms, |ms| ms.min(due_ms)));
+
+        let is_placing = !self.sizes_in_placement(env, &service.0.namespace).is_empty();
+        Some(if is_placing { Recheck::Soon } else { Recheck::OnChange })
     }
 
     /// For each missing slot, the quota that its volumes would exceed. The list is empty if no quota applies.

@@ -44,6 +44,8 @@ const STARVING_MAX: usize = 16;
 const SCOUTS: usize = 4;
 /// How long a change may take to reach the machines, in ms. Until then, their declines may be out of date.
 const SPREAD_MS: u64 = 2_000;
+/// The shortest interval at which slots that wait for a volume or a disk quota are checked again, in ms.
+const RECHECK_MS: u64 = 1_000;
 
 /// The steward's record of changes and reviews. Times are monotonic and in ms.
 #[derive(Debug, Default)]
@@ -63,6 +65,17 @@ pub(super) struct Dormancy {
     pub liveness_ms: u64,
     /// The apps to reconcile after the next change, each not before some time.
     pub watchers: BTreeMap<AppId, u64>,
+    /// The last change of the kind that wakes watchers.
+    woken_ms: u64,
+}
+
+/// When slots that are held back must be checked again. Of several, the greatest applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Recheck {
+    /// The ledger or the failure detector will show the end of the wait.
+    OnChange,
+    /// The wait is short, and can end without a record, for example with a failed auction.
+    Soon,
 }
 
 impl Dormancy {
@@ -251,6 +264,11 @@ impl Steward {
             | Applied::CopySupport => dormancy.reconfigured_ms = now_ms,
             Applied::Departure { peer, .. } => drop(dormancy.freed_ms.remove(peer)),
             Applied::Copy { is_turn: true, .. } | Applied::VolumeMove { .. } | Applied::AwaitedVolume { .. } => {}
+            // These can end a wait for a volume or a disk quota, but free no room for a pending service.
+            Applied::DiskUse
+            | Applied::Image { is_added: false }
+            | Applied::Copy { has_new_bytes: true, .. }
+            | Applied::Conversion { .. } => return self.wake_watchers(now_ms),
             Applied::Status { .. } => {
                 let holds = &env.state.index().holds;
                 if holds.values().eq(&dormancy.holds) {
@@ -269,10 +287,25 @@ impl Steward {
         }
 
         dormancy.changed_ms = now_ms;
-        for (app, earliest_ms) in std::mem::take(&mut dormancy.watchers) {
+        self.wake_watchers(now_ms);
+        self.review_dormancy_soon(now_ms);
+    }
+
+    pub(super) fn wake_watchers(&mut self, now_ms: u64) {
+        self.dormancy.woken_ms = now_ms;
+        for (app, earliest_ms) in std::mem::take(&mut self.dormancy.watchers) {
             self.timers.schedule(&app, earliest_ms.max(now_ms + REVIEW_MS));
         }
-        self.review_dormancy_soon(now_ms);
+    }
+
+    /// Arranges the next reconciliation of an app whose slots wait for a volume or a disk quota.
+    pub(super) fn schedule_recheck(&mut self, now_ms: u64, app: &AppId, recheck: Recheck) {
+        // The accounts may not include a change of the current tick yet.
+        if recheck == Recheck::Soon || self.dormancy.woken_ms == now_ms {
+            self.timers.schedule(app, now_ms + RECHECK_MS);
+        } else {
+            self.dormancy.watch(app, now_ms + RECHECK_MS);
+        }
     }
 
     pub(super) fn review_dormancy_soon(&mut self, now_ms: u64) {

@@ -369,6 +369,10 @@ impl Steward {
         }
         self.resend_awards(env);
         let (capacity_freed, task_ended) = (env.dirty.take_capacity(), std::mem::take(&mut self.task_ended));
+        if capacity_freed {
+            // This covers the sizes of this machine's own volumes, whose records the steward does not observe.
+            self.wake_watchers(env.cx.now().ms);
+        }
         if capacity_freed || task_ended {
             self.try_again_soon(&env.cx, capacity_freed);
         }

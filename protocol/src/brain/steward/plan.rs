@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::Steward;
 use super::dependencies::{Start, await_recovery};
+use super::dormancy::Recheck;
 use super::sidecars::await_owners;
 use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::{InjectedBug, OutageBug};
@@ -56,6 +57,35 @@ impl Steward {
 
     /// Like [`Steward::plan`], for a caller that knows which of the service's slots are about to be claimed.
     pub(super) fn plan_among(
+        &self,
+        env: &Env,
+        app: &AppId,
+        spec: &AppSpec,
+        name: &str,
+        in_flight: &BTreeSet<String>,
+    ) -> Plan {
+        let mut plan = self.plan_without_storage(env, app, spec, name, in_flight);
+        self.withhold_for_storage(env, app, spec, name, &mut plan);
+        plan
+    }
+
+    /// Takes the slots that wait for a volume or a disk quota out of a plan. Returns when to check them again.
+    pub(super) fn withhold_for_storage(
+        &self,
+        env: &Env,
+        app: &AppId,
+        spec: &AppSpec,
+        name: &str,
+        plan: &mut Plan,
+    ) -> Option<Recheck> {
+        let service = (app, name, spec.services.get(name)?);
+        let for_volumes = self.withhold_for_volumes(env, service, plan);
+        let for_disk = self.withhold_for_disk(env, service, plan);
+        for_volumes.max(for_disk)
+    }
+
+    /// The plan of a service before [`Steward::withhold_for_storage`].
+    pub(super) fn plan_without_storage(
         &self,
         env: &Env,
         app: &AppId,
@@ -115,15 +145,13 @@ impl Steward {
         let readiness = Readiness { errors, ready_since, has_sidecars, ownerless, scales_down_by_slot, ..prepared };
         let mut plan = reconcile_with(now, Some(work), claims, &self.surroundings(env), &readiness);
 
-        // The planner sees only this service. These steps account for other services, volumes and disk quotas.
+        // The planner sees only this service. These steps account for the others.
         if let Some(gate) = &gate {
             self.restart_in_order(env, (document, name, claims), gate, &readiness, &mut plan);
         }
         self.await_waking(env, (app, spec), name, &mut plan);
         await_recovery(env, (app, spec), name, &mut plan);
         await_owners(env, app, service, &mut plan);
-        self.withhold_for_volumes(env, (app, name, service), &mut plan);
-        self.withhold_for_disk(env, (app, name, service), &mut plan);
         plan
     }
 

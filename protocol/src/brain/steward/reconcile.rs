@@ -119,7 +119,12 @@ impl Steward {
             self.review_preparations(env, app, spec, &name);
             self.review_stability(env, app, spec, &name);
 
-            let mut plan = self.plan_among(env, app, spec, &name, in_flight.get(&name).unwrap_or(&BTreeSet::new()));
+            let mut plan =
+                self.plan_without_storage(env, app, spec, &name, in_flight.get(&name).unwrap_or(&BTreeSet::new()));
+            if let Some(recheck) = self.withhold_for_storage(env, app, spec, &name, &mut plan) {
+                self.schedule_recheck(env.cx.now().ms, app, recheck);
+            }
+
             totals.overlaps += plan.overlaps;
             self.update_service_state(env, app, &name, &mut plan);
             self.revert_or_replace(env, app, spec, &name, &mut plan);

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Steward;
+use super::dormancy::Recheck;
+use super::volumes::transit_recheck;
 use crate::base::ids::{AppId, BidId, PeerId};
 use crate::brain::env::Env;
 use crate::brain::rules::{self, task_of, volumes_of};
@@ -20,40 +22,39 @@ use crate::steward::array;
 use crate::steward::reconcile::{Plan, Wait};
 use crate::wire::market::{Bid, Slot, Solicit};
 
-/// Interval at which a slot that waits for a volume is checked again, in ms.
-const RECHECK_MS: u64 = 1_000;
 /// The number of retries for which new replicas wait for an unused machine before they share one. They take about 3 s.
 const DEFERRALS_MAX: u32 = 3;
 
 impl Steward {
     /// Takes the slots that wait for one of their own volumes out of a plan. They do not count as unplaced, so the
     /// other slots are placed without a back-off.
-    pub(super) fn withhold_for_volumes(&self, env: &Env, service: (&AppId, &str, &ServiceSpec), plan: &mut Plan) {
+    pub(super) fn withhold_for_volumes(
+        &self,
+        env: &Env,
+        service: (&AppId, &str, &ServiceSpec),
+        plan: &mut Plan,
+    ) -> Option<Recheck> {
         if plan.missing.is_empty() || !service.2.container.mounts.has_per_replica() {
-            return;
+            return None;
         }
-        let (mut in_creation, before) = (self.volumes_in_placement(env), plan.missing.len());
+
+        let mut in_creation = self.volumes_in_placement(env);
+        let mut recheck: Option<Recheck> = None;
         plan.missing.retain(|slot| {
             let volumes = volumes_of(service, &slot.slot);
-            let awaited = volumes.iter().find(|(name, is_external)| match volumes::holder(env, name) {
-                _ if env.state.is_awaited(name) || volumes::transit_of(env, name).is_some() => true,
-                Some((holder, _)) => {
-                    env.peers.members().state(&holder) == State::Down || env.state.is_draining(&holder)
-                }
-                None => *is_external || in_creation.contains(name),
-            });
-            if let Some((name, _)) = awaited {
+            let awaited = volumes
+                .iter()
+                .find_map(|(name, is_external)| Some((name, volume_wait(env, name, *is_external, &in_creation)?)));
+            if let Some((name, wait)) = awaited {
                 let text = format!("waiting for volume {}", unqualify(name).1);
                 plan.waits.insert(slot.slot.clone(), Wait::Depends(text));
+                recheck = recheck.max(Some(wait));
                 return false;
             }
             in_creation.extend(volumes.into_iter().map(|(name, _)| name));
             true
         });
-        if plan.missing.len() < before {
-            let due_ms = env.cx.now().ms + RECHECK_MS;
-            plan.look_ms = Some(plan.look_ms.map_or(due_ms, |ms| ms.min(due_ms)));
-        }
+        recheck
     }
 
     /// The per-replica volumes of the slots that this peer is placing.
@@ -159,6 +160,25 @@ impl Steward {
                 !has.contains_key(peer)
             });
         }
+    }
+}
+
+/// When to check a replica's volume again, or `None` if its task need not wait for it.
+fn volume_wait(env: &Env, name: &str, is_external: bool, in_creation: &BTreeSet<String>) -> Option<Recheck> {
+    if env.state.is_awaited(name) {
+        return Some(Recheck::OnChange);
+    }
+    if let Some(recheck) = transit_recheck(env, name) {
+        return Some(recheck);
+    }
+
+    match volumes::holder(env, name) {
+        Some((holder, _)) => {
+            let is_away = env.peers.members().state(&holder) == State::Down || env.state.is_draining(&holder);
+            is_away.then_some(Recheck::OnChange)
+        }
+        None if is_external => Some(Recheck::OnChange),
+        None => in_creation.contains(name).then_some(Recheck::Soon),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Holds back the tasks whose volumes are not available, and lets one task create each new volume.
 
 use super::Steward;
+use super::dormancy::Recheck;
 use crate::base::ids::AppId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::env::Env;
@@ -34,8 +35,8 @@ impl Steward {
         if names(app, wanted).iter().any(|name| env.state.is_awaited(name)) {
             return missing.clear();
         }
-        if names(app, wanted).iter().any(|name| volumes::transit_of(env, name).is_some()) {
-            self.timers.schedule(app, env.cx.now().ms + VOLUME_RECHECK_MS);
+        if let Some(recheck) = names(app, wanted).iter().filter_map(|name| transit_recheck(env, name)).max() {
+            self.schedule_recheck(env.cx.now().ms, app, recheck);
             return missing.clear();
         }
         let new: Vec<String> =
@@ -73,6 +74,14 @@ impl Steward {
         let since = *self.awaiting_volume.entry(app.clone()).or_insert(now);
         since.saturating_add(all_ms).saturating_sub(now)
     }
+}
+
+/// When to check a volume again, or `None` if it is not in transit.
+pub(super) fn transit_recheck(env: &Env, name: &str) -> Option<Recheck> {
+    volumes::transit_of(env, name)?;
+
+    // Once the source has deleted the volume, the wait can end with any record of the destination.
+    Some(if volumes::holder(env, name).is_some() { Recheck::OnChange } else { Recheck::Soon })
 }
 
 /// Whether a one-off task is based on a service that is about to create their volumes itself.
