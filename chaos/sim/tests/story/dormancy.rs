@@ -31,7 +31,7 @@ fn limit(cpu_millis: u64) -> Quota {
 }
 
 /// Runs the cluster, and counts the solicitations that cross the network.
-fn solicitations(cluster: &mut TestCluster, ms: u64) -> usize {
+pub(super) fn solicitations(cluster: &mut TestCluster, ms: u64) -> usize {
     thread_local!(static SENT: Cell<usize> = const { Cell::new(0) });
 
     // The filter sees every message, and loses none.

@@ -15,6 +15,8 @@ use rialto_sim::frameworks::run;
 use rialto_sim::invariants::FRAMEWORKS;
 use rialto_sim::test_cluster::{TestCluster, service};
 
+use super::dormancy::solicitations;
+
 fn check_seeds(seeds: impl Iterator<Item = u64>, trace: bool) {
     let failure = |seed| run(seed, None, trace).first().map(|violation| format!("SEED={seed}: {violation:?}"));
     let failures = seeds.filter_map(failure).inspect(|failure| println!("{failure}")).count();
@@ -121,6 +123,27 @@ fn workers_after_a_loss(bug: Option<BrainBug>) -> Vec<usize> {
     cluster.world.start(2);
     stay(&mut cluster, 15);
     cluster.by_machine("jobs")
+}
+
+#[test]
+fn workers_that_fit_nowhere_are_dormant_until_their_number_or_the_room_changes() {
+    let mut cluster = TestCluster::new(1, 3);
+    cluster.deploy("blocker", vec![("web", service(3, 3_000))]);
+    cluster.wait("a large task on each machine", 10_000, |cluster| cluster.running("blocker") == 3);
+    let epoch = open(&mut cluster, 600_000);
+    accepted(&mut cluster, group(epoch, 2, 3_000, false, &[]));
+    cluster.run(15_000);
+    assert_eq!(solicitations(&mut cluster, 40_000), 0);
+
+    let pending = |cluster: &TestCluster| cluster.view(0).share_of("default").unwrap().pending_tasks;
+    assert_eq!(pending(&cluster), 2);
+    accepted(&mut cluster, group(epoch, 3, 3_000, false, &[]));
+    cluster.wait("the queue to show the third worker", 10_000, |cluster| pending(cluster) == 3);
+    cluster.run(15_000);
+    assert_eq!(solicitations(&mut cluster, 20_000), 0);
+
+    cluster.scale("blocker", 0);
+    cluster.wait("all workers", 15_000, |cluster| cluster.running("jobs") == 3);
 }
 
 #[test]

@@ -159,6 +159,12 @@ impl Table {
         self.queues.get(service).into_iter().flatten().filter_map(|(_, submission)| self.tasks.get(submission))
     }
 
+    /// The number of unplaced tasks of a template.
+    #[doc(hidden)]
+    pub fn queue_len(&self, service: &str) -> usize {
+        self.queues.get(service).map_or(0, BTreeSet::len)
+    }
+
     /// The workers of a group that are neither finished nor being stopped.
     #[doc(hidden)]
     pub fn workers(&self, group: &str) -> Vec<(Submission, &Task)> {

@@ -191,6 +191,11 @@ impl Attempt {
         });
         Self { slots: missing.len().min(SLOTS_MAX), machines }
     }
+
+    /// The attempt for a framework's template that has this many unplaced tasks.
+    pub fn of_queue(tasks: usize) -> Self {
+        Self { slots: tasks.min(SLOTS_MAX), machines: None }
+    }
 }
 
 impl Waiting {
@@ -506,10 +511,10 @@ fn may_rest(env: &Env, holds: &Holds<'_>, subject: Subject<'_>) -> bool {
     // Attempts renew a hold, and prove to a rollout that it must stop a task first.
     let needs_attempts = holds.of_service(app, name).is_some() || stewarded.is_crowded(name);
 
-    // A framework's tasks and a sidecar's machine change without a new spec.
+    // A sidecar's machine changes without a new spec.
     let is_sidecar = env.state.desired_service(app, name).is_some_and(|spec| spec.sidecar_of().is_some());
 
-    waiting.tries >= TRIES_MIN && !gains_by_waiting && !needs_attempts && !is_sidecar && !app.is_framework()
+    waiting.tries >= TRIES_MIN && !gains_by_waiting && !needs_attempts && !is_sidecar
 }
 
 /// The part of `used`, the resources in use on a machine, that work of this namespace and priority cannot preempt.

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::auctions::AuctionOptions;
+use super::dormancy::Attempt;
 use super::{SLOTS_MAX, Steward, StewardedApp};
 use crate::base::codec::MESSAGE_BYTES_MAX;
 use crate::base::ids::{AppId, BidId, PeerId};
@@ -62,17 +63,23 @@ impl Steward {
         stewarded.answers.retain(|service, _| services.contains(service));
         self.drop_settled_framework_awards(env, app);
         let spec = env.state.documents().get(app).map(|document| document.spec.clone()).unwrap_or_default();
+        self.review_dormant_templates(env, app, &spec);
         for name in services {
             let waiting = self.stewarded.get(app).and_then(|stewarded| stewarded.waiting.get(&name));
-            let again_ms = waiting.map_or(0, |waiting| waiting.again_ms);
+            let due_ms = waiting.map_or(0, |waiting| waiting.due_ms());
             let is_open = self.auctions.values().any(|one| one.app == *app && one.service == name);
             match spec.services.get(&name) {
-                _ if now < again_ms => self.timers.schedule(app, again_ms),
+                _ if now < due_ms => self.timers.schedule(app, due_ms),
                 _ if !journals.may_act_for(env, app) => self.timers.schedule(app, now + super::RESEND_MS / 2),
                 Some(service) if !is_open => {
                     let mut slots = framework_slots(env, journals, app, &name);
                     self.with_volumes(env, app, &spec, &name, &mut slots);
                     if !slots.is_empty() {
+                        let stewarded = self.stewarded.get_mut(app);
+                        if let Some(waiting) = stewarded.and_then(|stewarded| stewarded.waiting.get_mut(&name)) {
+                            waiting.attempt = next_attempt(env, app, &name);
+                        }
+
                         let options = AuctionOptions { together: true, single_run: false };
                         self.call_for_bids(env, (app, &name, service), slots, options);
                     }
@@ -83,6 +90,27 @@ impl Steward {
         self.review_hold(env, app, &spec);
         // Only pending tasks are worth a record.
         self.write_stewardship(env, app, &AppSpec { single_run: true, services: self.waiting_services(app, &spec) });
+    }
+
+    /// Wakes the templates whose last attempt is out of date, and raises the rank of those that stay dormant.
+    fn review_dormant_templates(&mut self, env: &Env, app: &AppId, spec: &Arc<AppSpec>) {
+        let Some(stewarded) = self.stewarded.get_mut(app) else { return };
+
+        // A leader changes its templates before any record shows that.
+        let before = std::mem::replace(&mut stewarded.templates, spec.clone());
+        let is_rederived = !Arc::ptr_eq(&before, spec);
+
+        for (name, waiting) in &mut stewarded.waiting {
+            let Some(service) = spec.services.get(name) else { continue };
+            let has_new_spec = is_rederived && before.services.get(name) != Some(service);
+
+            if has_new_spec || waiting.is_dormant() && waiting.attempt != next_attempt(env, app, name) {
+                waiting.wake();
+            } else if waiting.is_dormant() {
+                let rises_in_ms = waiting.age(service, env.majority_now().wall);
+                self.timers.schedule(app, env.cx.now().ms + rises_in_ms);
+            }
+        }
     }
 
     fn waiting_services(&self, app: &AppId, spec: &AppSpec) -> std::collections::BTreeMap<String, ServiceSpec> {
@@ -176,6 +204,11 @@ impl Steward {
 /// Whether other peers may not agree yet that this peer is responsible for an app.
 pub(in crate::brain) fn is_new_steward(env: &Env, app: &AppId) -> bool {
     env.assignment.is_in_doubt(&env.cx, app) && env.has_other_members()
+}
+
+/// What a retry of a template would be for.
+fn next_attempt(env: &Env, app: &AppId, service: &str) -> Attempt {
+    Attempt::of_queue(env.state.table(app).map_or(0, |table| table.queue_len(service)))
 }
 
 /// The oldest unplaced tasks of a template, as many as fit in one award.

@@ -78,6 +78,7 @@ mod volumes;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use rialto_primitives::Backoff;
 
@@ -101,6 +102,7 @@ use crate::ledger::index::Stewardship;
 use crate::ledger::record::Kind;
 use crate::market::auction::{Auction, Outstanding};
 use crate::market::reasons::AuctionResponses;
+use crate::model::AppSpec;
 use crate::model::rank::Rank;
 use crate::wire::Message;
 use crate::wire::market::Release;
@@ -158,6 +160,8 @@ struct StewardedApp {
     reconciled_ms: u64,
     /// For a framework, its recent load.
     batching: batching::Batching,
+    /// For a framework, its templates at the last reconciliation.
+    templates: Arc<AppSpec>,
     confinable: confinement::Confinable,
     /// The app's place in the queue for reconciliation.
     place: Option<Place>,
