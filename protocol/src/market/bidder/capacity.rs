@@ -141,9 +141,8 @@ impl Bidder {
     ) -> Option<Reservation> {
         let spoken_for: BTreeSet<ClaimId> =
             self.reservations.values().flat_map(|one| one.victims.iter().flatten()).copied().collect();
-        let successors = self.successors.iter().filter_map(|id| self.live_claim(id));
         let spoken_for: BTreeSet<ClaimId> =
-            successors.flat_map(|mine| mine.claim.takes_over.iter().copied()).chain(spoken_for).collect();
+            self.successors().flat_map(|mine| mine.claim.takes_over.iter().copied()).chain(spoken_for).collect();
         let preemptible = |mine: &&LocalClaim| {
             let claim = &mine.claim;
             // A claim that is still waiting for its own victims has no capacity to release yet.

@@ -192,6 +192,11 @@ impl Bidder {
         self.guests.iter().filter_map(|id| self.live_claim(id))
     }
 
+    /// The live claims that wait for their victims to end.
+    pub(crate) fn successors(&self) -> impl Iterator<Item = &LocalClaim> {
+        self.successors.iter().filter_map(|id| self.live_claim(id))
+    }
+
     /// The live claims that mount a file system.
     pub(crate) fn mounting(&self) -> impl Iterator<Item = &LocalClaim> {
         self.mounting.iter().filter_map(|id| self.live_claim(id))

@@ -1,10 +1,12 @@
-//! Finds this machine's live claims by app and by priority, so that an auction need not read the other claims.
+//! Finds this machine's live claims by app and by priority, and totals them by namespace, so that an auction need not
+//! read the other claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Bidder, LocalClaim};
 use crate::base::ids::{AppId, ClaimId};
-use crate::model::Claim;
+use crate::model::namespace::quota_amounts;
+use crate::model::{Claim, Resources};
 use crate::placement::preemption::is_preemptible;
 
 /// The live claims of each namespace that has any.
@@ -16,13 +18,17 @@ struct Namespace {
     /// By the name of their app, each with the app's generation.
     by_name: BTreeMap<String, BTreeSet<(u32, ClaimId)>>,
     by_priority: BTreeSet<(i32, ClaimId)>,
+    /// The sum of their needs, in the dimensions of quotas.
+    total: Resources,
 }
 
 impl Namespaces {
     pub fn insert(&mut self, claim: &Claim) {
         let app = &claim.task.app;
         let namespace = self.0.entry(app.namespace.clone()).or_default();
-        namespace.by_name.entry(app.name.clone()).or_default().insert((app.generation, claim.id));
+        if namespace.by_name.entry(app.name.clone()).or_default().insert((app.generation, claim.id)) {
+            namespace.total.add(&quota_amounts(&claim.need));
+        }
         namespace.by_priority.insert((claim.priority, claim.id));
     }
 
@@ -32,7 +38,9 @@ impl Namespaces {
         namespace.by_priority.remove(&(claim.priority, claim.id));
 
         let Some(claims) = namespace.by_name.get_mut(&app.name) else { return };
-        claims.remove(&(app.generation, claim.id));
+        if claims.remove(&(app.generation, claim.id)) {
+            namespace.total.sub(&quota_amounts(&claim.need));
+        }
         if claims.is_empty() {
             namespace.by_name.remove(&app.name);
         }
@@ -72,6 +80,11 @@ impl Bidder {
         claims.take_while(move |local| is_preemptible(&local.claim, priority))
     }
 
+    /// The sum of a namespace's live claims, in the dimensions of quotas. A victim and its successor both count.
+    pub(crate) fn total_of(&self, namespace: &str) -> Resources {
+        self.namespaces.0.get(namespace).map(|namespace| namespace.total.clone()).unwrap_or_default()
+    }
+
     /// Changes the priority of a claim that has not ended.
     pub(crate) fn set_priority(&mut self, id: &ClaimId, priority: i32) {
         let Some(local) = self.claims.get_mut(id).filter(|local| !local.claim.state.has_ended()) else { return };
@@ -86,9 +99,32 @@ mod tests {
     use super::*;
     use crate::base::ids::TaskId;
     use crate::model::ClaimState;
+    use crate::model::resources::CPU_MILLIS;
 
     fn numbers<'a>(claims: impl Iterator<Item = &'a LocalClaim>) -> Vec<u8> {
         claims.map(|local| local.claim.id.0[0]).collect()
+    }
+
+    #[test]
+    fn the_total_of_a_namespace_follows_starts_resizes_and_ends() {
+        let mut bidder = Bidder::default();
+        for (n, namespace) in [(1, "a"), (2, "a"), (3, "b")] {
+            let app = AppId { namespace: namespace.into(), name: "shop".into(), generation: 1 };
+            let task = TaskId { app, ..TaskId::default() };
+            bidder
+                .restore(Claim { id: ClaimId([n; 16]), task, need: Resources::of(100, 10), ..Claim::default() }, None);
+        }
+        assert_eq!(bidder.total_of("a"), Resources::of(200, 20));
+
+        let id = ClaimId([1; 16]);
+        bidder.resize(&id, CPU_MILLIS, 300);
+        bidder.set_priority(&id, 50);
+        assert_eq!(bidder.total_of("a"), Resources::of(400, 20));
+
+        bidder.claims.get_mut(&id).unwrap().claim.state = ClaimState::Stopped;
+        bidder.ended(&id);
+        assert_eq!(bidder.total_of("a"), Resources::of(100, 10));
+        assert_eq!(bidder.total_of("b"), Resources::of(100, 10));
     }
 
     #[test]

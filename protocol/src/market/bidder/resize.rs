@@ -25,7 +25,9 @@ impl Bidder {
     pub(crate) fn resize(&mut self, id: &ClaimId, name: &str, amount: u64) {
         let Some(mine) = self.claims.get_mut(id) else { return };
         self.used.sub(&mine.claim.need);
+        self.namespaces.remove(&mine.claim);
         mine.claim.need.set(name, amount);
+        self.namespaces.insert(&mine.claim);
         self.used.add(&mine.claim.need);
     }
 }

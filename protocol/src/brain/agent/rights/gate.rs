@@ -33,15 +33,37 @@ pub(super) struct Usage<'a> {
 impl<'a> Usage<'a> {
     /// Counts the claims that have not ended, and the capacity that is held for the namespace.
     pub fn of(bidder: &'a Bidder, namespace: &'a str) -> Self {
-        let hold = bidder.hold.as_ref().filter(|hold| hold.app.namespace == namespace);
-        let on_hold = hold.map(LocalHold::amounts).unwrap_or_default();
-        let mut usage = Self { bidder, namespace, total: on_hold.clone(), unclaimed: BTreeMap::new(), on_hold };
+        // Only the claims that still wait for victims add less than their need, so only they have to be read.
+        let successors = bidder.successors().map(|mine| &mine.claim);
+        let successors: Vec<&Claim> = successors.filter(|claim| claim.task.app.namespace == namespace).collect();
+        let mut others = bidder.total_of(namespace);
+        for claim in &successors {
+            others.sub(&quota_amounts(&claim.need));
+        }
+
+        let mut usage = Self::of_hold(bidder, namespace);
+        usage.total.add(&others);
+        for claim in successors {
+            usage.add(&claim.need, &claim.takes_over);
+        }
+        usage
+    }
+
+    /// The total of [`Usage::of`], counted claim by claim.
+    pub fn recount(bidder: &'a Bidder, namespace: &'a str) -> Resources {
+        let mut usage = Self::of_hold(bidder, namespace);
         for claim in bidder.claims.values().map(|mine| &mine.claim) {
             if !claim.state.has_ended() && claim.task.app.namespace == namespace {
                 usage.add(&claim.need, &claim.takes_over);
             }
         }
-        usage
+        usage.total
+    }
+
+    fn of_hold(bidder: &'a Bidder, namespace: &'a str) -> Self {
+        let hold = bidder.hold.as_ref().filter(|hold| hold.app.namespace == namespace);
+        let on_hold = hold.map(LocalHold::amounts).unwrap_or_default();
+        Self { bidder, namespace, total: on_hold.clone(), unclaimed: BTreeMap::new(), on_hold }
     }
 
     fn live(&self, id: &ClaimId) -> Option<&'a Claim> {

@@ -30,6 +30,7 @@ use super::machine::drains;
 use crate::action::Action;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{BidId, ClaimId, PeerId};
+use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::ledger::record::Kind;
@@ -144,6 +145,13 @@ impl Agent {
     fn situation(&self, env: &Env, namespace: &str) -> Option<Situation> {
         let quota = &env.state.index().namespaces.get(namespace).filter(|found| found.quota.hard)?.quota;
         let (used, machines) = (Usage::of(&self.bidder, namespace).total, live_machines(env));
+        debug_assert!(
+            env.cx.has(InjectedBug::EndEarly)
+                || env.cx.has(InjectedBug::FreeRoomEarly)
+                || used == Usage::recount(&self.bidder, namespace),
+            "a namespace's running total matches its claims"
+        );
+
         let is_old = |state: &NamespaceRights| env.cx.now().ms > state.solicited_ms + IDLE_MS;
         let is_idle = machines > SMALL_CLUSTER_MAX
             && used.0.is_empty()
