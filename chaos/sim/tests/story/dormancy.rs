@@ -31,7 +31,7 @@ fn limit(cpu_millis: u64) -> Quota {
 }
 
 /// Runs the cluster, and counts the solicitations that cross the network.
-fn solicitations(cluster: &mut TestCluster, ms: u64) -> usize {
+pub(super) fn solicitations(cluster: &mut TestCluster, ms: u64) -> usize {
     thread_local!(static SENT: Cell<usize> = const { Cell::new(0) });
 
     // The filter sees every message, and loses none.
@@ -43,6 +43,14 @@ fn solicitations(cluster: &mut TestCluster, ms: u64) -> usize {
 
     cluster.world.network.loses = None;
     SENT.take()
+}
+
+/// Lets the cluster settle, and counts the simulator's events in the following minute.
+pub(super) fn events_per_minute(cluster: &mut TestCluster) -> u64 {
+    cluster.run(30_000);
+    let before = cluster.world.counts.happenings;
+    cluster.run(60_000);
+    cluster.world.counts.happenings - before
 }
 
 #[test]
@@ -99,12 +107,6 @@ fn rollouts_that_lack_room_rest_until_a_task_ends() {
     cluster.wait("a large task on each machine", 10_000, |cluster| cluster.running("filler") == 3);
     deploy_many(&mut cluster, 20, &service(1, 10));
 
-    let events_per_minute = |cluster: &mut TestCluster| {
-        cluster.run(30_000);
-        let before = cluster.world.counts.happenings;
-        cluster.run(60_000);
-        cluster.world.counts.happenings - before
-    };
     let idle = events_per_minute(&mut cluster);
     deploy_many(&mut cluster, 20, &service(1, 3_500));
     let blocked = events_per_minute(&mut cluster);

@@ -78,6 +78,7 @@ mod volumes;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use rialto_primitives::Backoff;
 
@@ -101,6 +102,7 @@ use crate::ledger::index::Stewardship;
 use crate::ledger::record::Kind;
 use crate::market::auction::{Auction, Outstanding};
 use crate::market::reasons::AuctionResponses;
+use crate::model::AppSpec;
 use crate::model::rank::Rank;
 use crate::wire::Message;
 use crate::wire::market::Release;
@@ -158,6 +160,8 @@ struct StewardedApp {
     reconciled_ms: u64,
     /// For a framework, its recent load.
     batching: batching::Batching,
+    /// For a framework, its templates at the last reconciliation.
+    templates: Arc<AppSpec>,
     confinable: confinement::Confinable,
     /// The app's place in the queue for reconciliation.
     place: Option<Place>,
@@ -369,6 +373,10 @@ impl Steward {
         }
         self.resend_awards(env);
         let (capacity_freed, task_ended) = (env.dirty.take_capacity(), std::mem::take(&mut self.task_ended));
+        if capacity_freed {
+            // This covers the sizes of this machine's own volumes, whose records the steward does not observe.
+            self.wake_watchers(env.cx.now().ms);
+        }
         if capacity_freed || task_ended {
             self.try_again_soon(&env.cx, capacity_freed);
         }
