@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rialto_chaos::netns::{Lab, Machine, until};
+use rialto_protocol::api::{Status, Tasks};
 
 use crate::Server;
 use crate::results::{Results, Target};
@@ -58,7 +59,7 @@ pub fn measure(results: &mut Results, mut lab: Lab, size: Size, samples: usize) 
     results.add(what, "×", vec![when_full / when_empty], Target::AtMost(2.0));
 
     let refills = (0..samples).map(|number| refill_time(&lab, number, size.running)).collect::<Result<_>>()?;
-    results.add(format!("{scene}: from a stop until waiting tasks run"), "s", refills, Target::AtMost(1.0));
+    results.add(format!("{scene}: from a task's end until waiting tasks run"), "s", refills, Target::AtMost(1.0));
     results.add(format!("{scene}: suspicions"), "", vec![count_events(&lab, "is suspect")?], Target::AtMost(0.0));
 
     let first = total + DEPLOYS;
@@ -122,21 +123,31 @@ fn idle_shares(lab: &Lab) -> Result<Vec<f64>> {
     Ok(used.map(|used| 100.0 * used.div_duration_f64(REST)).collect())
 }
 
-/// Stops a running app, and returns the seconds until the cluster is full again. That includes the commands that
-/// observe it, so it is an upper bound for the time from a task's end.
+/// Stops a running app, and returns the seconds from the end of its last task until the cluster is full again. Polls
+/// observe both moments, so the result is an upper bound.
 fn refill_time(lab: &Lab, number: usize, capacity: usize) -> Result<f64> {
     let machine = lab.machine(number % PEERS);
     let app = app_name(number);
     sleep(Duration::from_secs(1));
 
-    let began = Instant::now();
-    machine.done(&["stop", &app])?;
+    let mut last_live = Instant::now();
+    machine.done(&["stop", "--detach", &app])?;
+    until("the stopped tasks to end", LIMIT, || {
+        let asked = Instant::now();
+        let listed: Tasks = machine.api(&format!("/v1/tasks?app={app}")).map_err(|error| error.to_string())?;
+        if listed.tasks.iter().any(|task| matches!(task.state.as_str(), "running" | "stopping")) {
+            last_live = asked;
+            return Err(format!("{listed:?}"));
+        }
+        Ok(())
+    })?;
+
     await_running(machine, capacity)?;
-    Ok(began.elapsed().as_secs_f64())
+    Ok(last_live.elapsed().as_secs_f64())
 }
 
 fn await_running(machine: &Machine, apps: usize) -> Result<()> {
-    until("the cluster to be full", LIMIT, || match machine.status() {
+    until("the cluster to be full", LIMIT, || match machine.api::<Status>("/v1/status") {
         Ok(status) if status.tasks_running as usize == apps * TASKS_PER_APP => Ok(()),
         other => Err(format!("{other:?}")),
     })?;
