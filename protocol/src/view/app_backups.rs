@@ -19,6 +19,12 @@ impl View<'_> {
             let shared = service.container.mounts.names(app);
             names.extend(shared.filter_map(|(stored, _)| self.local_name(&stored).map(String::from)));
         }
+
+        // The findings ask about every app, so only an app that needs the search may pay for it.
+        if !services.values().any(|service| service.container.mounts.has_per_replica()) {
+            return names.into_iter().collect();
+        }
+
         let index = &self.brain.index().volumes;
         let current = index.iter().map(|(_, volume)| volume).filter(|volume| index.counts(volume));
         for stored in current.map(|volume| &volume.name).chain(index.awaited.iter().map(|volume| &volume.name)) {

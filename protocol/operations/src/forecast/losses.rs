@@ -105,10 +105,12 @@ impl Job {
     /// Every reader finds the ties again, but an older peer shows only those of the answer. The answer leaves out the
     /// ties that can end without a change to its digest.
     fn note_ties(&mut self, view: &View<'_>) {
-        let declared = |app: &AppId, name: &str| {
-            let found = self.facts.image_volumes.iter().find(|(other, service, _)| other == app && service == name);
-            found.map(|(.., paths)| paths.clone()).unwrap_or_default()
-        };
+        let images = self.facts.image_volumes.iter();
+        let images: BTreeMap<(AppId, String), Vec<String>> =
+            images.map(|(app, service, paths)| ((app.clone(), service.clone()), paths.clone())).collect();
+        let declared =
+            |app: &AppId, name: &str| images.get(&(app.clone(), name.to_string())).cloned().unwrap_or_default();
+
         for tie in view.machine_ties(&declared) {
             let is_stable = matches!(tie.kind, TieKind::Volume | TieKind::Constraint | TieKind::LocalData);
             let loss = self.losses.iter().find(|loss| is_stable && loss.machines == tie.machines);
@@ -150,7 +152,7 @@ impl Job {
         } else {
             findings.lacks_quorum = true;
         }
-        self.known.iter().for_each(|(loss, outage)| findings.add(loss, outage.clone()));
+        findings.add_all(self.known.iter().cloned());
         findings
     }
 }

@@ -67,20 +67,43 @@ impl Findings {
 
     /// Notes an outage. The losses of machines must come before those of racks.
     pub fn add(&mut self, loss: &Loss, outage: Outage) {
+        let mut related: Vec<usize> =
+            (0..self.all.len()).filter(|at| self.all[*at].outage.service == outage.service).collect();
+        self.add_among(&mut related, loss, outage);
+    }
+
+    /// Like [`Findings::add`], for many outages. Each is compared only with the findings of its own service.
+    pub(super) fn add_all(&mut self, outages: impl IntoIterator<Item = (Loss, Outage)>) {
+        let mut by_service: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for (at, finding) in self.all.iter().enumerate() {
+            by_service.entry(finding.outage.service.clone()).or_default().push(at);
+        }
+
+        for (loss, outage) in outages {
+            let related = by_service.entry(outage.service.clone()).or_default();
+            self.add_among(related, &loss, outage);
+        }
+    }
+
+    /// `related` has the positions of the findings about the outage's service, and stays complete.
+    fn add_among(&mut self, related: &mut Vec<usize>, loss: &Loss, outage: Outage) {
         let explains = |known: &Finding| {
             let is_same_cause = known.outage.cause == outage.cause;
             // One reason is enough for a service and a machine.
             let is_same = match &outage.service {
-                Some(_) => known.outage.service == outage.service && (is_same_cause || !loss.is_rack),
+                Some(_) => is_same_cause || !loss.is_rack,
                 None => known.outage == outage,
             };
             let names = if loss.is_rack { &known.racks } else { &known.machines };
             is_same && (names.contains(&loss.name) || known.peers.iter().any(|peer| loss.machines.contains(peer)))
         };
-        if self.all.iter().any(explains) {
+        if related.iter().map(|at| &self.all[*at]).any(explains) {
             return;
         }
-        let at = self.all.iter().position(|known| known.outage == outage).unwrap_or_else(|| {
+
+        let same = related.iter().copied().find(|at| self.all[*at].outage == outage);
+        let at = same.unwrap_or_else(|| {
+            related.push(self.all.len());
             self.all.push(Finding { outage, machines: Vec::new(), racks: Vec::new(), peers: Vec::new() });
             self.all.len() - 1
         });
@@ -95,19 +118,20 @@ impl Findings {
 
     /// Notes the ties that one machine or one rack breaks.
     pub(super) fn add_ties(&mut self, view: &View<'_>, ties: Vec<Tie>) {
-        for tie in ties {
-            if self.all.len() >= FINDINGS_MAX {
-                self.is_incomplete = true;
-                return;
-            }
+        let known = self.all.len();
+        self.add_all(ties.into_iter().filter_map(|tie| {
             let name = match tie.machines[..] {
-                [only] => Some(view.name_of(&only)),
-                _ => view.common_rack(&tie.machines),
+                [only] => view.name_of(&only),
+                _ => view.common_rack(&tie.machines)?,
             };
-            if let Some(name) = name {
-                let outage = Outage::of_tie(view, &tie);
-                self.add(&Loss::new(name, tie.machines), outage);
-            }
+            let outage = Outage::of_tie(view, &tie);
+            Some((Loss::new(name, tie.machines), outage))
+        }));
+
+        let most = FINDINGS_MAX.max(known);
+        if self.all.len() > most {
+            self.is_incomplete = true;
+            self.all.truncate(most);
         }
     }
 
@@ -211,6 +235,24 @@ mod tests {
         assert_eq!(finding.risk("team").text, text);
         assert_eq!(finding.risk(CLUSTER).text, text.replace("shop.web", "shop.web in namespace team"));
         assert_eq!(any_of((1..=7).map(|id| format!("m{id}")).collect()), "m1, m2, m3, m4 or one of 3 others");
+    }
+
+    #[test]
+    fn many_outages_are_grouped_like_single_ones() {
+        let mut outages = Vec::new();
+        for loss in [loss("m1", &[1]), loss("m1", &[1]), loss("m5", &[5]), loss("a", &[1, 2]), loss("b", &[3, 4])] {
+            let tight = Outage { cause: Cause::Tight, ..no_room("team", "shop.web") };
+            let found = [no_room("team", "shop.web"), Outage::of_lock_group(), no_room("team", "shop.db"), tight];
+            outages.extend(found.map(|outage| (loss.clone(), outage)));
+        }
+
+        let mut singly = Findings::new(true);
+        outages.iter().for_each(|(loss, outage)| singly.add(loss, outage.clone()));
+        let mut together = Findings::new(true);
+        together.add_all(outages[..3].iter().cloned());
+        together.add_all(outages[3..].iter().cloned());
+        assert_eq!(together, singly);
+        assert_eq!(together.all.len(), 4);
     }
 
     #[test]
