@@ -124,26 +124,63 @@ fn an_app_is_not_checked_ahead_of_the_forecast_if_arithmetic_cannot_tell() {
     assert_eq!(ahead(&cluster, 3), None, "a pending task competes for room");
 }
 
+/// The forecast's findings of `shop` at a peer that does not wait for a slow forecast. The first `voters` machines vote.
+fn despite_slow(cluster: &TestCluster, voters: usize) -> Option<String> {
+    let mut facts = Facts::default();
+    facts.voters = cluster.world.machines[..voters].iter().map(|machine| machine.id).collect();
+    let listed = list_despite_slow_forecast(&cluster.view(1), "shop", facts)?;
+    assert!(listed.is_checking && listed.is_slow);
+
+    let rows = listed.findings.into_iter().filter(|row| row.kind == "forecast");
+    Some(rows.map(|row| format!("{} {}", row.severity.word(), row.subject)).collect::<Vec<_>>().join(", "))
+}
+
+/// A settled cluster in which `shop.db` reserves `cpus`.
+fn reserving(cpus: &str) -> TestCluster {
+    let db = format!("image: host, command: serve, deploy: {{resources: {{reservations: {{cpus: '{cpus}'}}}}}}");
+    let mut cluster = running(1, &format!("services: {{db: {{{db}}}}}"));
+    cluster.run(60_000);
+    cluster
+}
+
 #[test]
 fn an_app_is_checked_beside_waiting_work_without_an_all_clear() {
-    let subjects = |cluster: &TestCluster| {
-        let listed = list_despite_slow_forecast(&cluster.view(1), "shop", Facts::default())?;
-        assert!(listed.is_checking && listed.is_slow);
-        let rows = listed.findings.into_iter().filter(|row| row.kind == "forecast");
-        Some(rows.map(|row| format!("{} {}", row.severity.word(), row.subject)).collect::<Vec<_>>().join(", "))
-    };
+    let mut cluster = reserving("0.1");
+    assert_eq!(despite_slow(&cluster, 3), None, "a small and calm cluster gets its forecast soon");
 
+    cluster.deploy("large", vec![("web", service(1, 9_000))]);
+    cluster.run(10_000);
+    assert_eq!(despite_slow(&cluster, 3).as_deref(), Some("warning forecast"));
+    assert_eq!(despite_slow(&cluster, 0), None, "no voter answers");
+}
+
+#[test]
+fn a_check_waits_for_a_slow_forecast_if_other_tasks_compete_for_the_room() {
     // The fillers leave between 0.1 and 0.7 cores on each machine.
-    for (cpus, expected) in [("0.1", "warning forecast"), ("1", "serious shop.db, warning forecast")] {
-        let db = format!("image: host, command: serve, deploy: {{resources: {{reservations: {{cpus: '{cpus}'}}}}}}");
-        let mut cluster = running(1, &format!("services: {{db: {{{db}}}}}"));
-        cluster.run(60_000);
-        assert_eq!(subjects(&cluster), None, "a small and calm cluster gets its forecast soon");
-
+    for (cpus, expected) in [("0.1", None), ("1", Some("serious shop.db, warning forecast"))] {
+        let mut cluster = reserving(cpus);
         cluster.deploy("filler", vec![("web", service(20, 700))]);
         cluster.run(10_000);
-        assert_eq!(subjects(&cluster).as_deref(), Some(expected));
+        assert_eq!(despite_slow(&cluster, 3).as_deref(), expected, "{cpus}");
     }
+}
+
+#[test]
+fn a_check_does_not_report_a_risk_that_a_change_may_have_cured() {
+    let mut cluster = reserving("1");
+    cluster.deploy("large", vec![("web", service(1, 9_000))]);
+    cluster.deploy("filler", vec![("web", service(20, 700))]);
+    let answer = check(&mut cluster);
+    assert!(answer.risks.iter().any(|risk| risk.service.as_deref() == Some("shop.db")), "{answer:?}");
+
+    cluster.deploy("filler", vec![("web", service(0, 700))]);
+    cluster.run(60_000);
+    assert_eq!(despite_slow(&cluster, 3), None);
+
+    check(&mut cluster);
+    cluster.deploy("large", vec![("web", service(2, 9_000))]);
+    cluster.run(10_000);
+    assert_eq!(despite_slow(&cluster, 3).as_deref(), Some("warning forecast"));
 }
 
 #[test]
