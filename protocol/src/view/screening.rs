@@ -94,12 +94,39 @@ impl View<'_> {
         found
     }
 
-    fn screen(&self, lost: &[PeerId]) -> Option<Screened> {
+    /// Whether an app of this namespace has all its tasks, and they fit after the loss wherever the other displaced tasks
+    /// go. It ignores the pending tasks of other apps. `false` means that only a simulation can tell.
+    #[doc(hidden)]
+    pub fn has_room_for_app(&self, app: &str, lost: &[PeerId]) -> bool {
+        let Some((app, document)) = self.living_of(Some(app)).next() else { return false };
+        let is_placed = document.spec.services.keys().all(|name| self.pending_of(document, name) == 0);
+        if !is_placed || !self.keeps_majority(lost) {
+            return false;
+        }
+
+        let Some(demands) = self.demands(lost, Some(app)) else { return false };
+        demands.iter().all(|demand| {
+            let room = self.room_for(demand.document, demand.name, demand.only, lost);
+            let most = u64::from(room.iter().copied().max().unwrap_or(0));
+            let claims = lost.iter().flat_map(|peer| self.brain.index().claims_of(peer));
+            let rivals = claims.filter(|claim| {
+                !claim.state.has_ended() && (claim.task.app != *app || claim.task.service != demand.name)
+            });
+            let taken: u64 = rivals.map(|claim| displaced(&demand.need, &claim.need).min(most)).sum();
+            room.into_iter().map(u64::from).sum::<u64>() >= taken + u64::from(demand.count.max(1))
+        })
+    }
+
+    fn keeps_majority(&self, lost: &[PeerId]) -> bool {
         let left = self.brain.members().live_count().saturating_sub(lost.len());
-        if 2 * left <= self.brain.members().known_count() {
+        2 * left > self.brain.members().known_count()
+    }
+
+    fn screen(&self, lost: &[PeerId]) -> Option<Screened> {
+        if !self.keeps_majority(lost) {
             return None;
         }
-        let demands = self.demands(lost)?;
+        let demands = self.demands(lost, None)?;
 
         // Many services share a size, so comparing each with the sizes is far cheaper than with all other services.
         let mut sizes = BTreeMap::new();
@@ -127,10 +154,15 @@ impl View<'_> {
         Some(screened)
     }
 
-    fn demands(&self, lost: &[PeerId]) -> Option<Vec<Demand<'_>>> {
+    /// The demands of one app, or of all. `None` if only a simulation can tell whether they are met.
+    fn demands(&self, lost: &[PeerId], of_app: Option<&AppId>) -> Option<Vec<Demand<'_>>> {
         let mut all = Vec::new();
         for (document, name) in self.services_within(Reach::Cluster) {
             let app = &document.app;
+            if of_app.is_some_and(|wanted| wanted != app) {
+                continue;
+            }
+
             let spec = &document.spec.services[name];
             let entries = self.brain.index().slots(app, name).into_iter().flat_map(|slots| slots.values()).flatten();
             let live = entries.filter(|entry| !entry.claim.state.has_ended() && self.is_up_now(&entry.owner));

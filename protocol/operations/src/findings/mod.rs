@@ -27,7 +27,7 @@ pub use route_errors::RouteWatch;
 pub(crate) use route_errors::failing_routes;
 pub use symptoms::reported_symptoms;
 
-use crate::forecast::{Facts, StandingForecast, State, is_slow, known_so_far, standing, without_simulation};
+use crate::forecast::{Facts, StandingForecast, State, known_so_far, standing, without_simulation};
 
 /// The most findings in a response.
 const ROWS_MAX: usize = 5_000;
@@ -96,11 +96,7 @@ pub fn list_ahead_of_forecast(view: &View<'_>, app: &str, facts: Facts) -> Optio
 /// forecast is worth waiting for. The list still warns that room to fail over is not confirmed.
 #[doc(hidden)]
 pub fn list_despite_slow_forecast(view: &View<'_>, app: &str, facts: Facts) -> Option<FindingList> {
-    if !is_slow(view) {
-        return None;
-    }
-
-    let forecast = known_so_far(view, app, facts);
+    let forecast = known_so_far(view, app, facts)?;
     let findings = rows(select(view, view.current_namespace(), Some(app), &forecast));
     is_checking(&forecast).then_some(FindingList { findings, is_checking: true, is_slow: true })
 }

@@ -24,6 +24,7 @@ mod risk;
 
 use std::collections::BTreeSet;
 
+use rialto_protocol::api::findings::Finding;
 use rialto_protocol::api::listed;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::base::time::rfc3339;
@@ -255,23 +256,46 @@ pub(crate) fn without_simulation(view: &View<'_>, scope: &str, facts: Facts) -> 
     Some(with_answer(view, scope, Some(answer)))
 }
 
-/// Whether the next answer is likely to take long. Pending tasks keep the cluster changing, and a simulation's time grows
-/// with the cluster.
-pub(crate) fn is_slow(view: &View<'_>) -> bool {
+/// Whether the next answer is likely to take long. Pending tasks need a simulation, whose time grows with the cluster.
+fn is_slow(view: &View<'_>) -> bool {
     let services: usize = view.lasting_apps().map(|(_, spec)| spec.services.len()).sum();
-    services > QUICK_SERVICES_MAX || view.members_seen() > AUTO_MACHINES_MAX || view.has_pending_tasks()
+    services > QUICK_SERVICES_MAX || view.has_pending_tasks()
 }
 
-/// Like [`standing`] for the view's namespace, with the further risks that arithmetic finds for one app. The state stays
-/// as it is, because a simulation may find more.
-pub(crate) fn known_so_far(view: &View<'_>, app: &str, facts: Facts) -> StandingForecast {
-    let scope = view.current_namespace();
-    let mut forecast = standing(view, scope);
-    if forecast.state == State::Off || view.members_seen() > AUTO_MACHINES_MAX {
-        return forecast;
+/// Like [`standing`] for one app of the view's namespace, with the further risks that arithmetic finds. The state stays as
+/// it is, because a simulation may find more.
+///
+/// `None` if the next answer is worth waiting for: it comes soon, or it decides whether the app has a serious risk.
+pub(crate) fn known_so_far(view: &View<'_>, app: &str, facts: Facts) -> Option<StandingForecast> {
+    if view.members_seen() > AUTO_MACHINES_MAX || !is_slow(view) {
+        return None;
     }
 
+    let scope = view.current_namespace();
+    let mut forecast = standing(view, scope);
+    forecast.risks.retain(|risk| risk.concerns(app));
     let job = Job::new(view, facts);
+    let found = risks_by_arithmetic(view, app, &job);
+
+    let spec = view.app_spec(app)?;
+    let is_accepted = |risk: &Risk| {
+        let name = risk.service.as_deref().and_then(|service| service.split_once('.')).map(|(_, name)| name);
+        name.and_then(|name| spec.services.get(name)).is_some_and(|service| service.accepts(Finding::FORECAST))
+    };
+    let lacks_room =
+        found.iter().any(|risk| risk.cause == Cause::Tight && !risk.machines.is_empty() && !is_accepted(risk));
+
+    // The change may have cured a risk of the last answer.
+    let ties = with_ties(view, Findings::default()).risks(view, scope);
+    let is_confirmed = |known: &Risk| found.iter().chain(&ties).any(|risk| risk.covers(known));
+    let has_room = || job.losses.iter().all(|loss| view.has_room_for_app(app, &loss.machines));
+    let is_decided = lacks_room || job.has_quorum_without(&[]) && forecast.risks.iter().all(is_confirmed) && has_room();
+
+    is_decided.then(|| with_risks(forecast, found))
+}
+
+/// The risks of one app of the view's namespace that need no simulation.
+fn risks_by_arithmetic(view: &View<'_>, app: &str, job: &Job) -> Vec<Risk> {
     let mut findings = job.first_findings();
     for loss in &job.losses {
         for (app, name) in view.services_without_room(app, &loss.machines) {
@@ -279,13 +303,14 @@ pub(crate) fn known_so_far(view: &View<'_>, app: &str, facts: Facts) -> Standing
         }
     }
 
-    for risk in findings.risks(view, scope) {
-        let covers = |known: &Risk| {
-            let is_same_cause = known.cause == risk.cause || (known.cause, risk.cause) == (Cause::Room, Cause::Tight);
-            let is_as_serious = !known.machines.is_empty() || risk.machines.is_empty();
-            known.service == risk.service && is_same_cause && is_as_serious
-        };
-        if !forecast.risks.iter().any(covers) {
+    let mut risks = findings.risks(view, view.current_namespace());
+    risks.retain(|risk| risk.concerns(app));
+    risks
+}
+
+fn with_risks(mut forecast: StandingForecast, risks: Vec<Risk>) -> StandingForecast {
+    for risk in risks {
+        if !forecast.risks.iter().any(|known| known.covers(&risk)) {
             forecast.risks.push(risk);
         }
     }

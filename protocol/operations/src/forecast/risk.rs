@@ -37,6 +37,20 @@ pub struct Risk {
     pub text: String,
 }
 
+impl Risk {
+    /// Whether it is about an app, given the same namespace, or about a part of the cluster.
+    pub(super) fn concerns(&self, app: &str) -> bool {
+        self.service.as_deref().is_none_or(|service| service.split_once('.').is_some_and(|(name, _)| name == app))
+    }
+
+    /// Whether another risk of the same namespace adds nothing to this one.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        let is_same_cause = self.cause == other.cause || (self.cause, other.cause) == (Cause::Room, Cause::Tight);
+        let is_as_serious = !self.machines.is_empty() || other.machines.is_empty();
+        self.service == other.service && is_same_cause && is_as_serious
+    }
+}
+
 /// One outage, and the losses that cause it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Finding {
