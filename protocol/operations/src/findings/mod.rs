@@ -27,7 +27,7 @@ pub use route_errors::RouteWatch;
 pub(crate) use route_errors::failing_routes;
 pub use symptoms::reported_symptoms;
 
-use crate::forecast::{Facts, StandingForecast, State, known_so_far, standing, without_simulation};
+use crate::forecast::{Facts, StandingForecast, State, known_so_far, standing, standing_of_app, without_simulation};
 
 /// The most findings in a response.
 const ROWS_MAX: usize = 5_000;
@@ -72,12 +72,12 @@ pub(crate) fn symptoms(view: &View<'_>, scope: &str) -> Vec<Finding> {
 
 /// The symptoms and the risks of a namespace, or with [`CLUSTER`] of everything. With `app`, only those that concern it.
 pub fn findings(view: &View<'_>, scope: &str, app: Option<&str>) -> Vec<Finding> {
-    select(view, scope, app, &standing(view, scope))
+    select(view, scope, app, &forecast_for(view, scope, app))
 }
 
 /// Like [`findings`], as a response. `local` are the findings that only the responding machine knows.
 pub fn list(view: &View<'_>, scope: &str, app: Option<&str>, local: Vec<Finding>) -> FindingList {
-    let forecast = standing(view, scope);
+    let forecast = forecast_for(view, scope, app);
     let mut all = select(view, scope, app, &forecast);
     all.extend(local);
     FindingList { findings: rows(all), is_checking: is_checking(&forecast), is_slow: false }
@@ -99,6 +99,10 @@ pub fn list_despite_slow_forecast(view: &View<'_>, app: &str, facts: Facts) -> O
     let forecast = known_so_far(view, app, facts)?;
     let findings = rows(select(view, view.current_namespace(), Some(app), &forecast));
     is_checking(&forecast).then_some(FindingList { findings, is_checking: true, is_slow: true })
+}
+
+fn forecast_for(view: &View<'_>, scope: &str, app: Option<&str>) -> StandingForecast {
+    app.map_or_else(|| standing(view, scope), |app| standing_of_app(view, scope, app))
 }
 
 fn is_checking(forecast: &StandingForecast) -> bool {

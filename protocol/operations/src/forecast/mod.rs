@@ -49,6 +49,7 @@ pub const AUTO_MACHINES_MAX: u32 = 50;
 const QUICK_SERVICES_MAX: usize = 100;
 /// The length to which the error of a check is cut, in characters.
 const ERROR_MAX: usize = 500;
+const TOO_MANY_RISKS: &str = "the last check found too many risks to list them all";
 
 /// When the standing forecast runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -176,6 +177,9 @@ pub struct StandingForecast {
     /// What the forecast cannot judge, and takes for granted.
     #[serde(default)]
     pub assumptions: Vec<String>,
+    /// Whether `risks` may lack those of some apps.
+    #[serde(skip)]
+    is_cut: bool,
 }
 
 fn mode(view: &View<'_>) -> Mode {
@@ -231,6 +235,25 @@ fn outage(view: &View<'_>, scope: &str, findings: &Findings) -> Option<String> {
 /// The forecast for a namespace, or with [`CLUSTER`] for all.
 pub fn standing(view: &View<'_>, scope: &str) -> StandingForecast {
     with_answer(view, scope, latest(view))
+}
+
+/// Like [`standing`], for the check of one app. The risks of other apps may have crowded out its own. The forecast then
+/// gives no all-clear, and has what arithmetic finds.
+pub(crate) fn standing_of_app(view: &View<'_>, scope: &str, app: &str) -> StandingForecast {
+    let forecast = standing(view, scope);
+    if !forecast.is_cut || forecast.state != State::Current {
+        return forecast;
+    }
+
+    let mut forecast =
+        StandingForecast { state: State::Failed, survives: None, summary: TOO_MANY_RISKS.into(), ..forecast };
+    if view.members_seen() > AUTO_MACHINES_MAX {
+        return forecast;
+    }
+
+    forecast.risks.retain(|risk| risk.concerns(app));
+    let view = view.in_namespace(scope);
+    with_risks(forecast, risks_by_arithmetic(&view, app, &Job::new(&view, Facts::default())))
 }
 
 /// Like [`standing`], but from a check of its own, which is not published. `None` if only the worker can tell.
@@ -326,12 +349,14 @@ fn with_answer(view: &View<'_>, scope: &str, answer: Option<Answer>) -> Standing
         checked_at: None,
         risks: Vec::new(),
         assumptions: Vec::new(),
+        is_cut: false,
     };
     if let Some(reason) = why_off(view) {
         return StandingForecast { state: State::Off, summary: reason.into(), ..forecast };
     }
     let findings = with_ties(view, answer.as_ref().map(|answer| answer.findings.clone()).unwrap_or_default());
     forecast.risks = findings.risks(view, scope);
+    forecast.is_cut = findings.is_cut;
     forecast.assumptions = assumptions::of_scope(view, scope);
     let Some(answer) = answer else { return forecast };
     forecast.checked_at = Some(rfc3339(answer.as_of));
@@ -340,9 +365,7 @@ fn with_answer(view: &View<'_>, scope: &str, answer: Option<Answer>) -> Standing
         // The error can name the tasks of any namespace.
         Some(error) if scope == CLUSTER => (State::Failed, format!("the last check failed: {error}")),
         Some(_) => (State::Failed, "the last check failed".into()),
-        None if !findings.is_conclusive(risks) => {
-            (State::Failed, "the last check found too many risks to list them all".into())
-        }
+        None if !findings.is_conclusive(risks) => (State::Failed, TOO_MANY_RISKS.into()),
         None if answer.digest == view.placement_digest() => {
             let outage = outage(view, scope, &findings);
             forecast.survives = Some(outage.is_none() && risks.iter().all(|risk| risk.machines.is_empty()));

@@ -70,6 +70,9 @@ pub struct Findings {
     has_racks: bool,
     /// Whether a namespace has lost all its findings to the size limit.
     is_incomplete: bool,
+    /// Whether a size limit has dropped a finding, so that an app without one may still be at risk.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_cut: bool,
     /// Whether the lock group had no quorum before any loss.
     pub(super) lacks_quorum: bool,
 }
@@ -145,6 +148,7 @@ impl Findings {
         let most = FINDINGS_MAX.max(known);
         if self.all.len() > most {
             self.is_incomplete = true;
+            self.is_cut |= self.all[most..].iter().any(|finding| !finding.is_dispensable());
             self.all.truncate(most);
         }
     }
@@ -152,7 +156,9 @@ impl Findings {
     /// Cuts the findings to the size of a report. The namespaces take turns, and those about machines come first.
     pub fn trimmed(mut self) -> Self {
         let namespace = |finding: &Finding| finding.outage.service.as_ref().map(|(namespace, ..)| namespace.clone());
-        self.all.sort_by_cached_key(|finding| (finding.machines.is_empty(), finding.outage.service.clone()));
+        self.all.sort_by_cached_key(|finding| {
+            (finding.machines.is_empty(), finding.is_dispensable(), finding.outage.service.clone())
+        });
         let (mut turns, mut ranked) = (BTreeMap::new(), Vec::new());
         for (at, finding) in self.all.iter().enumerate() {
             let turn = turns.entry(namespace(finding)).or_insert(0);
@@ -165,6 +171,7 @@ impl Findings {
             bytes += size;
             fits[at] = bytes <= BYTES_MAX;
             self.is_incomplete |= turn == 0 && !fits[at];
+            self.is_cut |= !fits[at] && !self.all[at].is_dispensable();
         }
         self.all = self.all.into_iter().zip(fits).filter_map(|(finding, fits)| fits.then_some(finding)).collect();
         self
@@ -198,6 +205,11 @@ impl Findings {
 }
 
 impl Finding {
+    /// Whether the check of its app needs no list to find it. A volume with one copy has its own finding.
+    fn is_dispensable(&self) -> bool {
+        self.outage.cause == Cause::Volume
+    }
+
     fn risk(&self, scope: &str) -> Risk {
         let Outage { service, is_partial, cause, .. } = &self.outage;
         let racks = self.racks.iter().map(|rack| format!("rack {rack}"));
@@ -278,6 +290,19 @@ mod tests {
         assert!(findings.all.len() < 1_000 && encode(&findings).len() < VALUE_BYTES_MAX);
         assert!(findings.all.iter().any(|finding| finding.outage == no_room("small", "shop.web")));
         assert!(findings.is_conclusive(&[]));
+    }
+
+    #[test]
+    fn a_dropped_risk_is_remembered_and_volumes_are_dropped_first() {
+        let trimmed = |cause| {
+            let many = (0..1_000).map(|id| Outage { cause, ..no_room("team", &format!("app{id}.web")) });
+            let mut findings = Findings::default();
+            findings.add_all(many.chain([no_room("team", "shop.web")]).map(|outage| (loss("m1", &[1]), outage)));
+            let findings: Findings = rialto_protocol::base::codec::decode(&encode(&findings.trimmed())).unwrap();
+            (findings.is_cut, findings.all.iter().any(|finding| finding.outage == no_room("team", "shop.web")))
+        };
+        assert_eq!(trimmed(Cause::Room), (true, false));
+        assert_eq!(trimmed(Cause::Volume), (false, true));
     }
 
     #[test]
