@@ -1,8 +1,9 @@
 //! What an overloaded peer refuses and accepts, and how it reports the overload.
 
 use http_body_util::BodyExt;
+use rialto_node::driver::Channels;
 use rialto_node::identity::Identity;
-use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::base::ids::{ChangeId, PeerId};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -91,6 +92,18 @@ async fn the_status_and_the_metrics_report_an_overload() {
         }
     }
     setup.peer.end().await;
+}
+
+#[tokio::test]
+async fn the_health_check_reports_a_brain_that_hangs() {
+    // No driver serves these channels.
+    let channels = Channels::new();
+    let api = TestApi::of_handle(channels.handle.clone(), PeerId([1; 32]));
+
+    let answered = tokio::time::timeout(std::time::Duration::from_secs(60), api.get("/v1/healthz")).await;
+    let (status, response) = answered.expect("the health check hangs too");
+    assert_eq!(status, 503, "{response}");
+    assert!(response.to_string().contains("did not respond in time"), "{response}");
 }
 
 #[tokio::test]
