@@ -10,9 +10,10 @@ use rialto_protocol::base::time::wait_ms;
 use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::view::View;
-use rialto_protocol::{Brain, Now};
+use rialto_protocol::{Brain, Now, intake};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::clock;
 use crate::updates::Updates;
 
 /// The round trips of one exchange with another machine: a dial, a request that may be forwarded, and retransmissions.
@@ -66,12 +67,18 @@ pub(crate) struct Readings {
     confines_runs: AtomicBool,
     delay_ms: AtomicU64,
     is_overloaded: AtomicBool,
+    /// When the driver last began a round of its loop, in monotonic ms. It is 0 before the first.
+    round_ms: AtomicU64,
 }
 
 impl Readings {
     pub(crate) fn update(&self, view: View<'_>) {
         self.round_trip_ms.store(view.slowest_round_trip_ms(), Ordering::Relaxed);
         self.confines_runs.store(view.confines_runs(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_round(&self, now_ms: u64) {
+        self.round_ms.store(now_ms, Ordering::Relaxed);
     }
 
     pub(crate) fn set_load(&self, delay_ms: u64, is_overloaded: bool) {
@@ -108,6 +115,13 @@ impl Handle {
     #[doc(hidden)]
     pub fn is_overloaded(&self) -> bool {
         self.readings.is_overloaded.load(Ordering::Relaxed)
+    }
+
+    /// Whether the brain's thread has made no progress for so long that it no longer speaks for this machine.
+    #[doc(hidden)]
+    pub fn hangs(&self) -> bool {
+        let round_ms = self.readings.round_ms.load(Ordering::Relaxed);
+        intake::hangs((round_ms > 0).then_some(round_ms), clock::now().ms)
     }
 
     /// A handle to the same brain whose readings are those of an overloaded peer, and stay so. It is for tests.

@@ -47,7 +47,7 @@ use futures::stream::FuturesUnordered;
 use rialto_protocol::effect::BadInput;
 use rialto_protocol::event::Request;
 use rialto_protocol::intake::{
-    DRAIN_MAX_MS, OVERTAKE_AFTER_MS, Overload, QueueDelay, ROUNDS_MAX, TURN_MAX, TURN_MAX_MS,
+    DRAIN_MAX_MS, OVERTAKE_AFTER_MS, Overload, QueueDelay, REST_MAX_MS, ROUNDS_MAX, TURN_MAX, TURN_MAX_MS,
 };
 use rialto_protocol::{Action, Brain, Config, Event, Input, Now, Restored, Trigger};
 use tokio::sync::{mpsc, watch};
@@ -225,6 +225,7 @@ impl Driver {
         let waiter = Waiter::new();
         loop {
             let now = clock::now();
+            self.readings.note_round(now.ms);
             self.readings.update(self.brain.view(now));
             self.measure_load(now, &queues);
             self.liveness_log.summarize(now.ms);
@@ -274,12 +275,13 @@ impl Driver {
         }
     }
 
-    /// The time until the brain's deadline or the next notification of watchers.
+    /// The time until the brain's deadline or the next notification of watchers. It is bounded, so that a rest
+    /// does not look like a hang.
     fn timeout(&self) -> Option<Duration> {
         // The clock rounds down to milliseconds, so the wait is never too short.
         let brain = self.brain.next_deadline().map(|at| Duration::from_millis(at.saturating_sub(clock::now().ms)));
         let watchers = self.changes.due().map(|due| due.saturating_duration_since(Instant::now()));
-        brain.into_iter().chain(watchers).min()
+        brain.into_iter().chain(watchers).chain([Duration::from_millis(REST_MAX_MS)]).min()
     }
 
     /// Drains the queues round-robin, so that none starves another.

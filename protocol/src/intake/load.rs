@@ -9,6 +9,15 @@ const LATE_MS: u64 = 3_000;
 const OVERLOADED_AFTER_MS: u64 = 30_000;
 /// An overload ends when the delay falls below this, in ms. The gap to [`LATE_MS`] keeps it from flapping.
 const RECOVERED_MS: u64 = 1_000;
+/// An idle driver begins a round of its loop at least this often, in ms.
+pub const REST_MAX_MS: u64 = 10_000;
+/// A brain hangs if its driver has begun no round for this long, in ms. An overload only makes the rounds longer.
+const HANGS_AFTER_MS: u64 = 3 * REST_MAX_MS;
+
+/// Whether a brain hangs, given when its driver last began a round. One that has not begun any is still booting.
+pub fn hangs(round_ms: Option<u64>, now_ms: u64) -> bool {
+    round_ms.is_some_and(|round_ms| now_ms.saturating_sub(round_ms) >= HANGS_AFTER_MS)
+}
 
 /// Measures the delay of a queue whose entries have no timestamps, by following its last entry to the front.
 #[derive(Debug, Default)]
@@ -94,6 +103,14 @@ mod tests {
         assert_eq!(steady_delays(500), [1_000; 10]);
         assert_eq!(steady_delays(20), [5_000; 10]);
         assert_eq!(steady_delays(0).last(), Some(&59_000));
+    }
+
+    #[test]
+    fn neither_a_rest_nor_a_long_boot_is_a_hang() {
+        assert!(!hangs(None, 600_000));
+        assert!(!hangs(Some(5), 5 + REST_MAX_MS));
+        assert!(!hangs(Some(5), 4), "another thread read the clock first");
+        assert!(hangs(Some(5), 5 + HANGS_AFTER_MS));
     }
 
     #[test]

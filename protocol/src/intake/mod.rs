@@ -1,11 +1,11 @@
 //! The rules by which a driver shares a brain's time among its queues. The daemon and the simulator both follow them.
 //!
 //! A *drain* consists of rounds, in which each queue has one *turn*. The brain's deadline is checked after the drain.
-//! Times are monotonic and in ms. `load` detects an overload.
+//! Times are monotonic and in ms. `load` detects an overload and a hang.
 
 mod load;
 
-pub use load::{Overload, QueueDelay};
+pub use load::{Overload, QueueDelay, REST_MAX_MS, hangs};
 
 use crate::wire::Message;
 

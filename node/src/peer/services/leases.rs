@@ -176,6 +176,12 @@ struct LeaseRunner {
 impl LeaseRunner {
     async fn request(&self, ask: LockRequest) -> Result<LockResponse, String> {
         let locks = self.locks.as_ref().ok_or("this peer's replica has failed; see the peer's log for the cause")?;
+
+        // The others have marked this machine down and send its tasks no traffic. A renewal would block the replacement.
+        if locks.handle.hangs() {
+            return Err("this peer hangs".into());
+        }
+
         let find =
             || async { key_space_of(&locks.handle, &self.namespace).await.ok_or("the namespace is unknown here") };
         let space = self.space.get_or_try_init(find).await?.clone();
