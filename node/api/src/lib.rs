@@ -447,6 +447,7 @@ fn routes_with_middleware(api: Arc<Api>) -> Router {
         .layer(from_fn_with_state((authenticator, validity), http::auth::authenticate))
         .layer(from_fn_with_state(audit, audit::requests::record))
         .layer(from_fn_with_state(requests, metrics::measure))
+        .layer(from_fn(http::precedence::favour_changes))
         .layer(from_fn(http::span::trace))
 }
 

@@ -21,6 +21,11 @@ const EXCHANGE_ROUND_TRIPS: u64 = 24;
 /// The longest timeout that slow links can cause, in ms. Clients wait 30 s for a response.
 const WAIT_MS_MAX: u64 = 20_000;
 
+tokio::task_local! {
+    /// Set while a task prepares a change.
+    static PREPARES_CHANGE: ();
+}
+
 /// A closure that reads the brain's current state.
 pub type ReadFn = Box<dyn FnOnce(&Brain, Now) + Send>;
 
@@ -56,6 +61,8 @@ pub struct Handle {
     calls: mpsc::Sender<Call>,
     /// `None` if the handle was created without the daemon's driver.
     submissions: Option<mpsc::Sender<Submission>>,
+    /// The queue for the reads that prepare a change. `None` like `submissions`.
+    preparations: Option<mpsc::Sender<Call>>,
     changes: watch::Receiver<Updates>,
     pub(crate) readings: Arc<Readings>,
 }
@@ -90,7 +97,7 @@ impl Readings {
 impl Handle {
     /// Creates a handle from the driver's channels.
     pub fn new(calls: mpsc::Sender<Call>, changes: watch::Receiver<Updates>) -> Self {
-        Self { calls, submissions: None, changes, readings: Arc::default() }
+        Self { calls, submissions: None, preparations: None, changes, readings: Arc::default() }
     }
 
     /// The longest round trip to another machine, in ms. It is 0 on a LAN.
@@ -144,8 +151,15 @@ impl Handle {
         self.wait_time(least, EXCHANGE_ROUND_TRIPS)
     }
 
-    pub(crate) fn submitting_to(self, submissions: mpsc::Sender<Submission>) -> Self {
-        Self { submissions: Some(submissions), ..self }
+    pub(crate) fn with_queues(self, submissions: mpsc::Sender<Submission>, preparations: mpsc::Sender<Call>) -> Self {
+        Self { submissions: Some(submissions), preparations: Some(preparations), ..self }
+    }
+
+    /// Runs `work`, whose reads then have a queue of their own. A change takes many reads in a row, and would time out
+    /// if each waited behind a crowd of other readers. Requests keep their one queue, and so their order.
+    #[doc(hidden)]
+    pub fn preparing_change<F: Future>(work: F) -> impl Future<Output = F::Output> {
+        PREPARES_CHANGE.scope((), work)
     }
 
     /// Like [`Handle::request`], for any request. It is not ordered with the other calls.
@@ -170,18 +184,18 @@ impl Handle {
         let (answer, _) = oneshot::channel();
         if self.calls.send(Call::Request(request, answer)).await.is_ok() {
             // Calls are processed in order.
-            self.read(|_, _| ()).await;
+            Self::run(&self.calls, erase(|_, _| ()), Call::Read).await;
         }
     }
 
     /// Runs a closure on the brain's thread. Returns `None` if the peer is shutting down.
     pub async fn read<T: Send + 'static>(&self, reader: impl FnOnce(&Brain, Now) -> T + Send + 'static) -> Option<T> {
-        self.run(erase(reader), Call::Read).await.map(restore)
+        Self::run(self.queue_for_reads(), erase(reader), Call::Read).await.map(restore)
     }
 
     /// Like [`Handle::read`], for callers that read again after every change.
     pub async fn watch<T: Send + 'static>(&self, reader: impl FnOnce(&Brain, Now) -> T + Send + 'static) -> Option<T> {
-        self.run(erase(reader), Call::Watch).await.map(restore)
+        Self::run(&self.calls, erase(reader), Call::Watch).await.map(restore)
     }
 
     /// Like [`Handle::read`], for a reader that needs only the view.
@@ -199,11 +213,16 @@ impl Handle {
         self.watch(move |brain, now| reader(brain.view(now))).await
     }
 
+    fn queue_for_reads(&self) -> &mpsc::Sender<Call> {
+        let prepares_change = PREPARES_CHANGE.try_with(|()| ()).is_ok();
+        self.preparations.as_ref().filter(|_| prepares_change).unwrap_or(&self.calls)
+    }
+
     /// This function is not generic, because it would be compiled again for each of hundreds of readers.
-    async fn run(&self, reader: Reader, kind: fn(ReadFn) -> Call) -> Option<Reading> {
+    async fn run(queue: &mpsc::Sender<Call>, reader: Reader, kind: fn(ReadFn) -> Call) -> Option<Reading> {
         let (answer, answered) = oneshot::channel();
         let reader = Box::new(move |brain: &Brain, now: Now| drop(answer.send(reader(brain, now))));
-        self.calls.send(kind(reader)).await.ok()?;
+        queue.send(kind(reader)).await.ok()?;
         answered.await.ok()
     }
 
@@ -238,5 +257,29 @@ impl Handle {
     /// Returns a channel that signals changes to user-visible state.
     pub fn changes(&self) -> watch::Receiver<Updates> {
         self.changes.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn only_the_reads_of_a_change_take_its_queue() {
+        let (calls, calls_in) = mpsc::channel(8);
+        let (preparations, preparations_in) = mpsc::channel(8);
+        let changes = watch::channel(Updates::default()).1;
+        let handle = Handle::new(calls, changes).with_queues(mpsc::channel(1).0, preparations);
+
+        assert!(handle.read(|_, _| ()).now_or_never().is_none());
+        assert_eq!((calls_in.len(), preparations_in.len()), (1, 0));
+
+        assert!(Handle::preparing_change(handle.read(|_, _| ())).now_or_never().is_none());
+        assert_eq!((calls_in.len(), preparations_in.len()), (1, 1));
+
+        assert!(Handle::preparing_change(handle.watch(|_, _| ())).now_or_never().is_none());
+        assert_eq!((calls_in.len(), preparations_in.len()), (2, 1));
     }
 }

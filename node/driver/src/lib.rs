@@ -110,6 +110,8 @@ struct Queues {
     mesh: Inbox,
     events: mpsc::Receiver<Event>,
     calls: mpsc::Receiver<Call>,
+    /// The reads that prepare a change.
+    preparations: mpsc::Receiver<Call>,
     submissions: mpsc::Receiver<Submission>,
 }
 
@@ -117,6 +119,7 @@ impl Channels {
     pub fn new() -> Self {
         let (events, events_in) = mpsc::channel(EVENTS_QUEUED_MAX);
         let (calls, calls_in) = mpsc::channel(CALLS_QUEUED_MAX);
+        let (preparations, preparations_in) = mpsc::channel(CALLS_QUEUED_MAX);
         let (changes, changes_seen) = watch::channel(Updates::default());
         let (inputs, inputs_in) = mpsc::channel(1);
         let (submissions, submissions_in) = mpsc::channel(CALLS_QUEUED_MAX);
@@ -126,10 +129,12 @@ impl Channels {
             mesh: Inbox::new(mesh_in),
             events: events_in,
             calls: calls_in,
+            preparations: preparations_in,
             submissions: submissions_in,
         };
         let receivers = Receivers { queues, changes };
-        Self { handle: Handle::new(calls, changes_seen).submitting_to(submissions), events, inputs, mesh, receivers }
+        let handle = Handle::new(calls, changes_seen).with_queues(submissions, preparations);
+        Self { handle, events, inputs, mesh, receivers }
     }
 
     /// Like [`Channels::start_with`], with the released ports.
@@ -178,6 +183,7 @@ impl Channels {
                     mesh_backlog_since: None,
                     mesh_delay: QueueDelay::default(),
                     calls_delay: QueueDelay::default(),
+                    preparations_delay: QueueDelay::default(),
                     overload: Overload::default(),
                     readings,
                 };
@@ -213,6 +219,7 @@ struct Driver {
     mesh_backlog_since: Option<Instant>,
     mesh_delay: QueueDelay,
     calls_delay: QueueDelay,
+    preparations_delay: QueueDelay,
     overload: Overload,
     readings: Arc<Readings>,
 }
@@ -242,6 +249,7 @@ impl Driver {
                     Some(input) = queues.mesh.recv() => self.on_mesh(input),
                     Some(event) = queues.events.recv() => self.on_event(event),
                     Some(call) = queues.calls.recv() => self.on_call(call),
+                    Some(call) = queues.preparations.recv() => self.on_preparation(call),
                 }
                 Ok(())
             };
@@ -261,8 +269,9 @@ impl Driver {
     fn measure_load(&mut self, now: Now, queues: &Queues) {
         let mesh_ms = self.mesh_delay.measure(now.ms, queues.mesh.len());
         let calls_ms = self.calls_delay.measure(now.ms, queues.calls.len());
+        let preparations_ms = self.preparations_delay.measure(now.ms, queues.preparations.len());
         let apps_ms = self.brain.view(now).reconciliation_delay_ms();
-        let delay_ms = mesh_ms.max(calls_ms).max(apps_ms);
+        let delay_ms = mesh_ms.max(calls_ms).max(preparations_ms).max(apps_ms);
 
         let was_overloaded = self.overload.is_overloaded();
         let is_overloaded = self.overload.observe(now.ms, delay_ms);
@@ -286,7 +295,7 @@ impl Driver {
 
     /// Drains the queues round-robin, so that none starves another.
     fn drain(&mut self, queues: &mut Queues, done: &mut mpsc::UnboundedReceiver<Done>) -> Result<(), Ended> {
-        let Queues { mesh, events, calls, submissions, .. } = queues;
+        let Queues { mesh, events, calls, preparations, submissions, .. } = queues;
         let began = Instant::now();
         let mut performed_at = began;
         for _ in 0..ROUNDS_MAX {
@@ -303,10 +312,11 @@ impl Driver {
                 self.mesh_backlog_since.get_or_insert_with(Instant::now);
             }
             timed_turn(|| calls.try_recv().ok()).for_each(|call| self.on_call(call));
+            timed_turn(|| preparations.try_recv().ok()).for_each(|call| self.on_preparation(call));
             timed_turn(|| submissions.try_recv().ok()).for_each(|submission| self.on_submission(submission));
 
-            let is_drained =
-                done.is_empty() && mesh.is_empty() && events.is_empty() && calls.is_empty() && submissions.is_empty();
+            let has_no_call = calls.is_empty() && preparations.is_empty() && submissions.is_empty();
+            let is_drained = has_no_call && done.is_empty() && mesh.is_empty() && events.is_empty();
             if is_drained || began.elapsed() >= Duration::from_millis(DRAIN_MAX_MS) {
                 break;
             }
@@ -364,6 +374,15 @@ impl Driver {
 
     fn on_call(&mut self, call: Call) {
         self.calls_delay.note_taken();
+        self.serve(call);
+    }
+
+    fn on_preparation(&mut self, call: Call) {
+        self.preparations_delay.note_taken();
+        self.serve(call);
+    }
+
+    fn serve(&mut self, call: Call) {
         match call {
             Call::Read(reader) => reader(&self.brain, clock::now()),
             Call::Watch(reader) => {

@@ -6,7 +6,7 @@
 //! - `authorize` checks a request against its route's rule and attaches the `caller`.
 //! - `extract` reads requests, and `span` connects the log lines of each.
 //! - `error`, `stamp` and `ndjson` build responses.
-//! - `connection` bounds the connections of each namespace.
+//! - `connection` bounds the connections of each namespace, and `precedence` keeps readers from delaying changes.
 //! - `forward` sends requests to other peers, and `ask_peers` queries many of them.
 
 pub mod ask_peers;
@@ -18,6 +18,7 @@ pub mod extract;
 pub mod lifetime;
 pub mod listeners;
 pub mod ndjson;
+pub mod precedence;
 pub mod principal;
 pub mod span;
 pub mod stamp;
