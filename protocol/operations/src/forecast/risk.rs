@@ -37,6 +37,20 @@ pub struct Risk {
     pub text: String,
 }
 
+impl Risk {
+    /// Whether it is about an app, given the same namespace, or about a part of the cluster.
+    pub(super) fn concerns(&self, app: &str) -> bool {
+        self.service.as_deref().is_none_or(|service| service.split_once('.').is_some_and(|(name, _)| name == app))
+    }
+
+    /// Whether another risk of the same namespace adds nothing to this one.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        let is_same_cause = self.cause == other.cause || (self.cause, other.cause) == (Cause::Room, Cause::Tight);
+        let is_as_serious = !self.machines.is_empty() || other.machines.is_empty();
+        self.service == other.service && is_same_cause && is_as_serious
+    }
+}
+
 /// One outage, and the losses that cause it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Finding {
@@ -56,6 +70,9 @@ pub struct Findings {
     has_racks: bool,
     /// Whether a namespace has lost all its findings to the size limit.
     is_incomplete: bool,
+    /// Whether a size limit has dropped a finding, so that an app without one may still be at risk.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_cut: bool,
     /// Whether the lock group had no quorum before any loss.
     pub(super) lacks_quorum: bool,
 }
@@ -67,20 +84,43 @@ impl Findings {
 
     /// Notes an outage. The losses of machines must come before those of racks.
     pub fn add(&mut self, loss: &Loss, outage: Outage) {
+        let mut related: Vec<usize> =
+            (0..self.all.len()).filter(|at| self.all[*at].outage.service == outage.service).collect();
+        self.add_among(&mut related, loss, outage);
+    }
+
+    /// Like [`Findings::add`], for many outages. Each is compared only with the findings of its own service.
+    pub(super) fn add_all(&mut self, outages: impl IntoIterator<Item = (Loss, Outage)>) {
+        let mut by_service: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for (at, finding) in self.all.iter().enumerate() {
+            by_service.entry(finding.outage.service.clone()).or_default().push(at);
+        }
+
+        for (loss, outage) in outages {
+            let related = by_service.entry(outage.service.clone()).or_default();
+            self.add_among(related, &loss, outage);
+        }
+    }
+
+    /// `related` has the positions of the findings about the outage's service, and stays complete.
+    fn add_among(&mut self, related: &mut Vec<usize>, loss: &Loss, outage: Outage) {
         let explains = |known: &Finding| {
             let is_same_cause = known.outage.cause == outage.cause;
             // One reason is enough for a service and a machine.
             let is_same = match &outage.service {
-                Some(_) => known.outage.service == outage.service && (is_same_cause || !loss.is_rack),
+                Some(_) => is_same_cause || !loss.is_rack,
                 None => known.outage == outage,
             };
             let names = if loss.is_rack { &known.racks } else { &known.machines };
             is_same && (names.contains(&loss.name) || known.peers.iter().any(|peer| loss.machines.contains(peer)))
         };
-        if self.all.iter().any(explains) {
+        if related.iter().map(|at| &self.all[*at]).any(explains) {
             return;
         }
-        let at = self.all.iter().position(|known| known.outage == outage).unwrap_or_else(|| {
+
+        let same = related.iter().copied().find(|at| self.all[*at].outage == outage);
+        let at = same.unwrap_or_else(|| {
+            related.push(self.all.len());
             self.all.push(Finding { outage, machines: Vec::new(), racks: Vec::new(), peers: Vec::new() });
             self.all.len() - 1
         });
@@ -95,26 +135,30 @@ impl Findings {
 
     /// Notes the ties that one machine or one rack breaks.
     pub(super) fn add_ties(&mut self, view: &View<'_>, ties: Vec<Tie>) {
-        for tie in ties {
-            if self.all.len() >= FINDINGS_MAX {
-                self.is_incomplete = true;
-                return;
-            }
+        let known = self.all.len();
+        self.add_all(ties.into_iter().filter_map(|tie| {
             let name = match tie.machines[..] {
-                [only] => Some(view.name_of(&only)),
-                _ => view.common_rack(&tie.machines),
+                [only] => view.name_of(&only),
+                _ => view.common_rack(&tie.machines)?,
             };
-            if let Some(name) = name {
-                let outage = Outage::of_tie(view, &tie);
-                self.add(&Loss::new(name, tie.machines), outage);
-            }
+            let outage = Outage::of_tie(view, &tie);
+            Some((Loss::new(name, tie.machines), outage))
+        }));
+
+        let most = FINDINGS_MAX.max(known);
+        if self.all.len() > most {
+            self.is_incomplete = true;
+            self.is_cut |= self.all[most..].iter().any(|finding| !finding.is_dispensable());
+            self.all.truncate(most);
         }
     }
 
     /// Cuts the findings to the size of a report. The namespaces take turns, and those about machines come first.
     pub fn trimmed(mut self) -> Self {
         let namespace = |finding: &Finding| finding.outage.service.as_ref().map(|(namespace, ..)| namespace.clone());
-        self.all.sort_by_cached_key(|finding| (finding.machines.is_empty(), finding.outage.service.clone()));
+        self.all.sort_by_cached_key(|finding| {
+            (finding.machines.is_empty(), finding.is_dispensable(), finding.outage.service.clone())
+        });
         let (mut turns, mut ranked) = (BTreeMap::new(), Vec::new());
         for (at, finding) in self.all.iter().enumerate() {
             let turn = turns.entry(namespace(finding)).or_insert(0);
@@ -127,6 +171,7 @@ impl Findings {
             bytes += size;
             fits[at] = bytes <= BYTES_MAX;
             self.is_incomplete |= turn == 0 && !fits[at];
+            self.is_cut |= !fits[at] && !self.all[at].is_dispensable();
         }
         self.all = self.all.into_iter().zip(fits).filter_map(|(finding, fits)| fits.then_some(finding)).collect();
         self
@@ -160,6 +205,11 @@ impl Findings {
 }
 
 impl Finding {
+    /// Whether the check of its app needs no list to find it. A volume with one copy has its own finding.
+    fn is_dispensable(&self) -> bool {
+        self.outage.cause == Cause::Volume
+    }
+
     fn risk(&self, scope: &str) -> Risk {
         let Outage { service, is_partial, cause, .. } = &self.outage;
         let racks = self.racks.iter().map(|rack| format!("rack {rack}"));
@@ -214,6 +264,24 @@ mod tests {
     }
 
     #[test]
+    fn many_outages_are_grouped_like_single_ones() {
+        let mut outages = Vec::new();
+        for loss in [loss("m1", &[1]), loss("m1", &[1]), loss("m5", &[5]), loss("a", &[1, 2]), loss("b", &[3, 4])] {
+            let tight = Outage { cause: Cause::Tight, ..no_room("team", "shop.web") };
+            let found = [no_room("team", "shop.web"), Outage::of_lock_group(), no_room("team", "shop.db"), tight];
+            outages.extend(found.map(|outage| (loss.clone(), outage)));
+        }
+
+        let mut singly = Findings::new(true);
+        outages.iter().for_each(|(loss, outage)| singly.add(loss, outage.clone()));
+        let mut together = Findings::new(true);
+        together.add_all(outages[..3].iter().cloned());
+        together.add_all(outages[3..].iter().cloned());
+        assert_eq!(together, singly);
+        assert_eq!(together.all.len(), 4);
+    }
+
+    #[test]
     fn a_namespace_with_many_risks_does_not_hide_those_of_another() {
         let mut findings = Findings::default();
         (0..1_000).for_each(|id| findings.add(&loss("m1", &[1]), no_room("big", &format!("app{id}.web"))));
@@ -222,6 +290,19 @@ mod tests {
         assert!(findings.all.len() < 1_000 && encode(&findings).len() < VALUE_BYTES_MAX);
         assert!(findings.all.iter().any(|finding| finding.outage == no_room("small", "shop.web")));
         assert!(findings.is_conclusive(&[]));
+    }
+
+    #[test]
+    fn a_dropped_risk_is_remembered_and_volumes_are_dropped_first() {
+        let trimmed = |cause| {
+            let many = (0..1_000).map(|id| Outage { cause, ..no_room("team", &format!("app{id}.web")) });
+            let mut findings = Findings::default();
+            findings.add_all(many.chain([no_room("team", "shop.web")]).map(|outage| (loss("m1", &[1]), outage)));
+            let findings: Findings = rialto_protocol::base::codec::decode(&encode(&findings.trimmed())).unwrap();
+            (findings.is_cut, findings.all.iter().any(|finding| finding.outage == no_room("team", "shop.web")))
+        };
+        assert_eq!(trimmed(Cause::Room), (true, false));
+        assert_eq!(trimmed(Cause::Volume), (false, true));
     }
 
     #[test]
