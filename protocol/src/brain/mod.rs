@@ -325,7 +325,7 @@ impl Brain {
         self.cluster.place_tick(&mut self.env, &mut self.agent);
         self.deliver_changes();
         self.env.accounts_tick();
-        if self.env.state.has_rising_ranks() {
+        if self.env.state.has_ranks() {
             let wall = self.env.majority_now().wall;
             self.env.state.age_queue(wall);
         }

@@ -8,6 +8,9 @@ use crate::base::ids::{AppId, PeerId};
 use crate::ledger::index::{Pending, Stewardship};
 use crate::model::rank::Rank;
 
+/// The step back of the clock after which the ranks are derived anew, in ms. The majority's time varies by less.
+const SETBACK_MS: u64 = 10_000;
+
 impl State {
     /// Indexes a stewardship record. Its ranks may be out of date, so the next tick ages them.
     pub(in crate::brain) fn record_stewardship(&mut self, owner: PeerId, app: AppId, stewardship: Stewardship) {
@@ -17,12 +20,18 @@ impl State {
         self.index.stewardship(owner, app, stewardship);
     }
 
-    pub(in crate::brain) fn has_rising_ranks(&self) -> bool {
-        !self.rises.is_empty()
+    /// Whether any rank depends on the clock.
+    pub(in crate::brain) fn has_ranks(&self) -> bool {
+        !self.rises.is_empty() || !self.index.queue.is_empty()
     }
 
     /// Raises the ranks that are due at `wall`, in ms since the Unix epoch.
     pub(in crate::brain) fn age_queue(&mut self, wall: u64) {
+        if wall.saturating_add(SETBACK_MS) < self.aged_at {
+            self.reset_ranks(wall);
+        }
+        self.aged_at = self.aged_at.max(wall);
+
         while self.rises.first().is_some_and(|(due, ..)| *due <= wall)
             && let Some((_, app, owner)) = self.rises.pop_first()
         {
@@ -39,6 +48,24 @@ impl State {
             }
         }
     }
+
+    /// Takes back the levels that a wrong clock has granted. A peer that starts knows only its own clock at first.
+    fn reset_ranks(&mut self, wall: u64) {
+        self.aged_at = wall;
+
+        let mut records = Vec::new();
+        for (app, by_owner) in self.index.stewardships.iter() {
+            let waiting = by_owner.iter().filter(|(_, record)| !record.pending.is_empty());
+            records.extend(waiting.map(|(owner, record)| (*owner, app.clone(), record.clone())));
+        }
+
+        for (owner, app, mut record) in records {
+            for pending in &mut record.pending {
+                pending.rank.level = derived_level(pending, wall);
+            }
+            self.record_stewardship(owner, app, record);
+        }
+    }
 }
 
 /// A record with the ranks that its services have at `wall`.
@@ -52,8 +79,11 @@ pub(in crate::brain) fn aged(record: &Stewardship, wall: u64) -> Stewardship {
 
 /// The level never falls below the recorded one, since the steward's clock may be ahead.
 fn level_at(pending: &Pending, wall: u64) -> i32 {
-    let derived = Rank::of(pending.priority, pending.rank.since, wall).in_tier(pending.rank.is_spare());
-    derived.level.max(pending.rank.level)
+    derived_level(pending, wall).max(pending.rank.level)
+}
+
+fn derived_level(pending: &Pending, wall: u64) -> i32 {
+    Rank::of(pending.priority, pending.rank.since, wall).in_tier(pending.rank.is_spare()).level
 }
 
 #[cfg(test)]
@@ -95,6 +125,20 @@ mod tests {
                 state.index.queue.iter().map(|(rank, app, ..)| (app.name.as_str(), rank.level)).collect();
             assert_eq!(queue, expected, "after {minute} minutes");
         }
-        assert!(!state.has_rising_ranks());
+        assert!(state.rises.is_empty());
+    }
+
+    #[test]
+    fn a_corrected_clock_takes_back_the_levels_that_it_has_granted() {
+        let mut brain = founder();
+        let state = &mut brain.env.state;
+        state.record_stewardship(PeerId([8; 32]), app("old"), waits(0, 0));
+
+        for (minute, expected) in [(60, 9), (6, 1), (10, 2)] {
+            assert!(state.has_ranks());
+            state.age_queue(minute * MINUTE_MS);
+            let levels: Vec<_> = state.index.queue.iter().map(|(rank, ..)| rank.level).collect();
+            assert_eq!(levels, [expected], "at minute {minute}");
+        }
     }
 }

@@ -96,6 +96,8 @@ pub(crate) struct State {
     unready_at_stop: BTreeMap<ClaimId, Health>,
     /// The stewardship records whose ranks still rise, each with the time of the next rise in ms since the Unix epoch.
     rises: BTreeSet<(u64, AppId, PeerId)>,
+    /// The latest time for which ranks were raised, in ms since the Unix epoch.
+    aged_at: u64,
     /// The highest protocol floor of any owner.
     floor: Option<ProtocolFloor>,
     /// Documents that are open in memory, least recently used first.
@@ -281,6 +283,7 @@ impl State {
         self.ledger = other.ledger.clone();
         self.index = other.index.clone();
         self.rises.clone_from(&other.rises);
+        self.aged_at = other.aged_at;
         self.floor.clone_from(&other.floor);
         self.frameworks = other.frameworks.clone();
         self.routes = other.routes.clone();
