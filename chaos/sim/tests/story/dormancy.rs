@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use rialto_protocol::model::namespace::Quota;
 use rialto_protocol::model::resources::CPU_MILLIS;
+use rialto_protocol::model::volume::{Named, VolumeMount};
 use rialto_protocol::model::{Mode, ServiceSpec};
 use rialto_protocol::wire::Message;
 use rialto_sim::test_cluster::{TestCluster, service};
@@ -28,6 +29,12 @@ fn limit(cpu_millis: u64) -> Quota {
     let mut quota = Quota::default();
     quota.limit.set(CPU_MILLIS, cpu_millis);
     quota
+}
+
+fn with_volume(mut spec: ServiceSpec, name: &str) -> ServiceSpec {
+    let name = Some(Named::Own(name.into()));
+    spec.container.mounts.volumes.push(VolumeMount { path: "/data".into(), name, read_only: false, no_copy: false });
+    spec
 }
 
 /// Runs the cluster, and counts the solicitations that cross the network.
@@ -90,6 +97,30 @@ fn a_global_service_is_dormant_until_one_of_its_machines_has_room() {
         cluster.run(10_000);
         assert_eq!(solicitations(&mut cluster, 40_000), 0);
     }
+}
+
+#[test]
+fn replicas_are_dormant_while_only_machines_without_their_volumes_have_room() {
+    let mut cluster = TestCluster::new(1, 3);
+    cluster.deploy("db", vec![("web", with_volume(service(2, 2_000), "data-{{.Task.Slot}}"))]);
+    cluster.wait("both replicas", 15_000, |cluster| cluster.running("db") == 2);
+    let homes = cluster.by_machine("db");
+    let other = homes.iter().position(|count| *count == 0).unwrap();
+    cluster.scale("db", 0);
+    cluster.wait("the end of the replicas", 15_000, |cluster| !cluster.all().contains_key("db"));
+    cluster.run(5_000);
+
+    // One of the two machines is not the steward, so a retry would cross the network.
+    let constraints = vec![format!("node.hostname != m{other}").parse().unwrap()];
+    cluster.deploy("filler", vec![("web", ServiceSpec { constraints, ..service(2, 3_000) })]);
+    cluster.wait("both machines to be full", 10_000, |cluster| cluster.running("filler") == 2);
+    cluster.scale("db", 2);
+    cluster.run(10_000);
+    assert_eq!((solicitations(&mut cluster, 40_000), cluster.running("db")), (0, 0));
+
+    cluster.scale("filler", 0);
+    cluster.wait("the replicas", 15_000, |cluster| cluster.running("db") == 2);
+    assert_eq!(cluster.by_machine("db"), homes);
 }
 
 #[test]

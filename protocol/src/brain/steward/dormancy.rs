@@ -169,7 +169,8 @@ pub(super) struct Attempt {
 
 impl Attempt {
     pub fn of(env: &Env, (app, name, spec): (&AppId, &str, &ServiceSpec), missing: &[Slot]) -> Self {
-        let machines = fixed_machines(env, app, name, spec).map(|by_slot| {
+        let tied = fixed_machines(env, app, name, spec).or_else(|| replica_homes(env, (app, name, spec), missing));
+        let machines = tied.map(|by_slot| {
             let mut counts = BTreeMap::new();
             for machine in missing.iter().filter_map(|slot| by_slot.get(&slot.slot)) {
                 *counts.entry(*machine).or_default() += 1;
@@ -178,6 +179,14 @@ impl Attempt {
         });
         Self { slots: missing.len().min(SLOTS_MAX), machines }
     }
+}
+
+/// The machine that has each slot's own volumes. `None` if some slot has none yet, and may therefore go anywhere.
+fn replica_homes(env: &Env, service: (&AppId, &str, &ServiceSpec), slots: &[Slot]) -> Option<BTreeMap<String, PeerId>> {
+    if !service.2.container.mounts.has_per_replica() {
+        return None;
+    }
+    slots.iter().map(|slot| Some((slot.slot.clone(), rules::replica_home(env, service, &slot.slot)?))).collect()
 }
 
 impl Waiting {
