@@ -3,9 +3,9 @@
 use std::cell::Cell;
 
 use rialto_protocol::model::namespace::Quota;
-use rialto_protocol::model::resources::CPU_MILLIS;
+use rialto_protocol::model::resources::{CPU_MILLIS, DISK_BYTES};
 use rialto_protocol::model::volume::{Named, VolumeMount};
-use rialto_protocol::model::{Mode, ServiceSpec};
+use rialto_protocol::model::{Mode, Resources, ServiceSpec};
 use rialto_protocol::wire::Message;
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -80,6 +80,37 @@ fn a_small_task_behind_more_large_ones_than_get_offers_is_woken() {
     cluster.scale("filler", 11);
     cluster.wait("the end of a task", 15_000, |cluster| cluster.all()["filler"] == 11);
     cluster.wait("the small task", 1_000, |cluster| cluster.all().contains_key("small"));
+}
+
+#[test]
+fn volumes_that_never_fit_do_not_ask_on_behalf_of_a_smaller_one() {
+    const GIB: u64 = 1 << 30;
+    let sized = |gib: u64| {
+        let mut spec = with_volume(service(1, 100), "data");
+        spec.container.mounts.sizes.insert("/data".into(), gib * GIB);
+        spec
+    };
+
+    let mut capacity = Resources::of(4_000, 8 * GIB);
+    capacity.set(DISK_BYTES, 10 * GIB);
+    let mut cluster = TestCluster::with_capacity(1, 1, &capacity);
+    let mut filler = service(1, 100);
+    filler.reservations.set(DISK_BYTES, 9 * GIB);
+    cluster.deploy("filler", vec![("web", filler)]);
+    cluster.wait("the disk to be reserved", 10_000, |cluster| cluster.running("filler") == 1);
+
+    // No offer reaches the services behind these.
+    deploy_many(&mut cluster, 70, &service(1, 9_000));
+    for nth in 0..4 {
+        cluster.deploy(&format!("huge{nth}"), vec![("web", sized(50))]);
+        cluster.run(20);
+    }
+    cluster.deploy("small", vec![("web", sized(5))]);
+    cluster.run(15_000);
+    assert_eq!(cluster.running("small"), 0);
+
+    cluster.scale("filler", 0);
+    cluster.wait("the smaller volume", 15_000, |cluster| cluster.running("small") == 1);
 }
 
 #[test]

@@ -20,6 +20,7 @@ use crate::brain::env::Env;
 use crate::brain::rules;
 use crate::brain::rules::holds::Holds;
 use crate::brain::state::Applied;
+use crate::brain::volumes;
 use crate::model::app::registry_of;
 use crate::model::hold::HoldRecord;
 use crate::model::rank::Rank;
@@ -448,9 +449,9 @@ impl Steward {
             return false;
         }
 
-        let class = (app.namespace.as_str(), spec.priority, need.0);
+        let class = |need: Resources| (app.namespace.as_str(), spec.priority, need.0);
         if env.shares().is_some() && !hosts.is_empty() {
-            let key = (class.clone(), hosts.clone(), least, spec.runs_once());
+            let key = (class(need), hosts.clone(), least, spec.runs_once());
             let is_entitled = findings.entitled.entry(key).or_insert_with(|| {
                 let plan = self.preemptions(env, service, (least, is_whole_gang), &hosts, None);
                 plan.values().any(|(_, victims)| !victims.is_empty())
@@ -465,7 +466,9 @@ impl Steward {
         }
 
         // Only asking shows when such a refusal ends. Once the first services are placed, the next ones take over.
-        let scouts = findings.scouts.entry((class, unseen)).or_default();
+        // A machine gives the same reason for a volume that is a little too large as for one that never fits.
+        let whole_need = volumes::need_with_volumes(env, app, spec);
+        let scouts = findings.scouts.entry((class(whole_need), unseen)).or_default();
         *scouts += 1;
         *scouts > SCOUTS
     }
