@@ -3,8 +3,9 @@
 use std::cell::Cell;
 
 use rialto_protocol::model::namespace::Quota;
-use rialto_protocol::model::resources::CPU_MILLIS;
-use rialto_protocol::model::{Mode, ServiceSpec};
+use rialto_protocol::model::resources::{CPU_MILLIS, DISK_BYTES};
+use rialto_protocol::model::volume::{Named, VolumeMount};
+use rialto_protocol::model::{Mode, Resources, ServiceSpec};
 use rialto_protocol::wire::Message;
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -28,6 +29,12 @@ fn limit(cpu_millis: u64) -> Quota {
     let mut quota = Quota::default();
     quota.limit.set(CPU_MILLIS, cpu_millis);
     quota
+}
+
+fn with_volume(mut spec: ServiceSpec, name: &str) -> ServiceSpec {
+    let name = Some(Named::Own(name.into()));
+    spec.container.mounts.volumes.push(VolumeMount { path: "/data".into(), name, read_only: false, no_copy: false });
+    spec
 }
 
 /// Runs the cluster, and counts the solicitations that cross the network.
@@ -84,6 +91,37 @@ fn a_small_task_behind_more_large_ones_than_get_offers_is_woken() {
 }
 
 #[test]
+fn volumes_that_never_fit_do_not_ask_on_behalf_of_a_smaller_one() {
+    const GIB: u64 = 1 << 30;
+    let sized = |gib: u64| {
+        let mut spec = with_volume(service(1, 100), "data");
+        spec.container.mounts.sizes.insert("/data".into(), gib * GIB);
+        spec
+    };
+
+    let mut capacity = Resources::of(4_000, 8 * GIB);
+    capacity.set(DISK_BYTES, 10 * GIB);
+    let mut cluster = TestCluster::with_capacity(1, 1, &capacity);
+    let mut filler = service(1, 100);
+    filler.reservations.set(DISK_BYTES, 9 * GIB);
+    cluster.deploy("filler", vec![("web", filler)]);
+    cluster.wait("the disk to be reserved", 10_000, |cluster| cluster.running("filler") == 1);
+
+    // No offer reaches the services behind these.
+    deploy_many(&mut cluster, 70, &service(1, 9_000));
+    for nth in 0..4 {
+        cluster.deploy(&format!("huge{nth}"), vec![("web", sized(50))]);
+        cluster.run(20);
+    }
+    cluster.deploy("small", vec![("web", sized(5))]);
+    cluster.run(15_000);
+    assert_eq!(cluster.running("small"), 0);
+
+    cluster.scale("filler", 0);
+    cluster.wait("the smaller volume", 15_000, |cluster| cluster.running("small") == 1);
+}
+
+#[test]
 fn a_global_service_is_dormant_until_one_of_its_machines_has_room() {
     let mut cluster = full_cluster();
     deploy_many(&mut cluster, 1, &ServiceSpec { mode: Mode::Global, ..service(1, 1_000) });
@@ -98,6 +136,30 @@ fn a_global_service_is_dormant_until_one_of_its_machines_has_room() {
         cluster.run(10_000);
         assert_eq!(solicitations(&mut cluster, 40_000), 0);
     }
+}
+
+#[test]
+fn replicas_are_dormant_while_only_machines_without_their_volumes_have_room() {
+    let mut cluster = TestCluster::new(1, 3);
+    cluster.deploy("db", vec![("web", with_volume(service(2, 2_000), "data-{{.Task.Slot}}"))]);
+    cluster.wait("both replicas", 15_000, |cluster| cluster.running("db") == 2);
+    let homes = cluster.by_machine("db");
+    let other = homes.iter().position(|count| *count == 0).unwrap();
+    cluster.scale("db", 0);
+    cluster.wait("the end of the replicas", 15_000, |cluster| !cluster.all().contains_key("db"));
+    cluster.run(5_000);
+
+    // One of the two machines is not the steward, so a retry would cross the network.
+    let constraints = vec![format!("node.hostname != m{other}").parse().unwrap()];
+    cluster.deploy("filler", vec![("web", ServiceSpec { constraints, ..service(2, 3_000) })]);
+    cluster.wait("both machines to be full", 10_000, |cluster| cluster.running("filler") == 2);
+    cluster.scale("db", 2);
+    cluster.run(10_000);
+    assert_eq!((solicitations(&mut cluster, 40_000), cluster.running("db")), (0, 0));
+
+    cluster.scale("filler", 0);
+    cluster.wait("the replicas", 15_000, |cluster| cluster.running("db") == 2);
+    assert_eq!(cluster.by_machine("db"), homes);
 }
 
 #[test]

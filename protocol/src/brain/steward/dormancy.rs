@@ -20,6 +20,7 @@ use crate::brain::env::Env;
 use crate::brain::rules;
 use crate::brain::rules::holds::Holds;
 use crate::brain::state::Applied;
+use crate::brain::volumes;
 use crate::model::app::registry_of;
 use crate::model::hold::HoldRecord;
 use crate::model::rank::Rank;
@@ -182,7 +183,8 @@ pub(super) struct Attempt {
 
 impl Attempt {
     pub fn of(env: &Env, (app, name, spec): (&AppId, &str, &ServiceSpec), missing: &[Slot]) -> Self {
-        let machines = fixed_machines(env, app, name, spec).map(|by_slot| {
+        let tied = fixed_machines(env, app, name, spec).or_else(|| replica_homes(env, (app, name, spec), missing));
+        let machines = tied.map(|by_slot| {
             let mut counts = BTreeMap::new();
             for machine in missing.iter().filter_map(|slot| by_slot.get(&slot.slot)) {
                 *counts.entry(*machine).or_default() += 1;
@@ -196,6 +198,14 @@ impl Attempt {
     pub fn of_queue(tasks: usize) -> Self {
         Self { slots: tasks.min(SLOTS_MAX), machines: None }
     }
+}
+
+/// The machine that has each slot's own volumes. `None` if some slot has none yet, and may therefore go anywhere.
+fn replica_homes(env: &Env, service: (&AppId, &str, &ServiceSpec), slots: &[Slot]) -> Option<BTreeMap<String, PeerId>> {
+    if !service.2.container.mounts.has_per_replica() {
+        return None;
+    }
+    slots.iter().map(|slot| Some((slot.slot.clone(), rules::replica_home(env, service, &slot.slot)?))).collect()
 }
 
 impl Waiting {
@@ -477,9 +487,9 @@ impl Steward {
             return false;
         }
 
-        let class = (app.namespace.as_str(), spec.priority, need.0);
+        let class = |need: Resources| (app.namespace.as_str(), spec.priority, need.0);
         if env.shares().is_some() && !hosts.is_empty() {
-            let key = (class.clone(), hosts.clone(), least, spec.runs_once());
+            let key = (class(need), hosts.clone(), least, spec.runs_once());
             let is_entitled = findings.entitled.entry(key).or_insert_with(|| {
                 let plan = self.preemptions(env, service, (least, is_whole_gang), &hosts, None);
                 plan.values().any(|(_, victims)| !victims.is_empty())
@@ -494,7 +504,9 @@ impl Steward {
         }
 
         // Only asking shows when such a refusal ends. Once the first services are placed, the next ones take over.
-        let scouts = findings.scouts.entry((class, unseen)).or_default();
+        // A machine gives the same reason for a volume that is a little too large as for one that never fits.
+        let whole_need = volumes::need_with_volumes(env, app, spec);
+        let scouts = findings.scouts.entry((class(whole_need), unseen)).or_default();
         *scouts += 1;
         *scouts > SCOUTS
     }
