@@ -26,7 +26,8 @@ fn scope(apps: Vec<AppId>, machines: bool) -> Scope {
 
 impl Driver {
     /// Performs the queued actions in order. An immediate result (a signed clock report, a probe) goes straight back to the
-    /// brain, and the actions from that are queued last.
+    /// brain, and the actions from that are queued last. Such a result must not reconcile apps: that takes long enough for
+    /// the next probe to come due, so this loop would go on while the heartbeats that it probes for wait unread.
     ///
     /// The store gets its jobs last and together, so that it writes them as one batch.
     pub(super) fn perform(&mut self) -> Result<(), Ended> {
@@ -42,7 +43,8 @@ impl Driver {
                 Action::Members { peers } => self.ports.network.members(peers),
                 Action::ProbeLink { peer } => {
                     let is_unacknowledged = self.ports.network.is_unacknowledged(peer);
-                    actions.extend(self.brain.react(clock::now(), Trigger::LinkProbed { peer, is_unacknowledged }));
+                    let probed = Trigger::LinkProbed { peer, is_unacknowledged };
+                    actions.extend(self.brain.react_queued(clock::now(), probed));
                 }
                 Action::Prove { id, peer, address, is_older } => self.prove(id, peer, address, is_older),
 
@@ -52,7 +54,7 @@ impl Driver {
                 Action::SignVitals { vitals } => {
                     let signature = (self.ports.sign)(&clock_report_to_sign(&self.ports.me, &vitals));
                     let signed = Trigger::VitalsSigned { counter: vitals.counter, signature };
-                    actions.extend(self.brain.react(clock::now(), signed));
+                    actions.extend(self.brain.react_queued(clock::now(), signed));
                 }
                 Action::Retire { reason } => {
                     result = Err(Ended::Retired(reason));
