@@ -30,6 +30,9 @@ use crate::wire::market::{DeclineReason, full};
 
 /// The minimum interval between reviews, in ms.
 const REVIEW_MS: u64 = 5_000;
+/// A review reads every claim. Repeated reviews of dormant services that have no use for a hold together read this many
+/// in each ms, so that their cost does not grow with the product of waiting and running work.
+const REREAD_CLAIMS_PER_MS: u64 = 5;
 /// How long a review waits for the result of the service's auctions and awards, in ms.
 const PLACING_MS: u64 = 30_000;
 /// The failed attempts that a steward must have seen itself. The wait that it inherits may have had placements.
@@ -67,7 +70,8 @@ impl Holding {
     /// The time of the next review, if a service was refused a hold before the change at `changed_ms`.
     pub(super) fn next_review_ms(&self, service: &str, changed_ms: u64) -> Option<u64> {
         let state = self.services.get(service)?;
-        (state.refusal.is_some() && !state.is_still_refused(changed_ms)).then_some(self.review_ms)
+        (state.refusal.is_some() && !state.is_still_refused(changed_ms))
+            .then_some(self.review_ms.max(state.rests_until_ms))
     }
 }
 
@@ -85,6 +89,8 @@ struct Starvation {
     paused_ms: u64,
     refusal: Option<NoHold>,
     reviewed_ms: u64,
+    /// While the service is dormant, changes cause no review before this time.
+    rests_until_ms: u64,
 }
 
 impl Starvation {
@@ -203,7 +209,8 @@ impl Steward {
 
         // A review reads every claim, so it is not repeated while nothing changes.
         let is_settled = |(name, waiting): (&String, &Waiting)| {
-            let is_refused = |state: &Starvation| state.is_still_refused(self.dormancy.changed_ms);
+            let is_refused =
+                |state: &Starvation| now < state.rests_until_ms || state.is_still_refused(self.dormancy.changed_ms);
             waiting.is_dormant() && holding.services.get(name).is_some_and(is_refused)
         };
         if current.is_none() && waiting.iter().all(is_settled) {
@@ -232,6 +239,7 @@ impl Steward {
             });
             state.reviewed_ms = now;
             state.refusal = choice.as_ref().err().copied();
+            state.rests_until_ms = now + rest_ms(state.refusal, self.waits.len(), claim_count(env));
             next = choice.ok();
             if next.is_some() {
                 break;
@@ -255,6 +263,19 @@ impl Steward {
     }
 }
 
+/// How long a dormant service rests after a review, among `waiting` apps of this steward and `claims` in the cluster.
+fn rest_ms(refusal: Option<NoHold>, waiting: usize, claims: usize) -> u64 {
+    // The other refusals end with an older hold or with a namespace's use, and the next service should follow at once.
+    match refusal {
+        Some(NoHold::NoRoom | NoHold::NotLarge) => waiting as u64 * claims as u64 / REREAD_CLAIMS_PER_MS,
+        _ => 0,
+    }
+}
+
+fn claim_count(env: &Env) -> usize {
+    env.peers.members().live().map(|peer| env.state.index().claims_of(&peer).count()).sum()
+}
+
 fn own_hold(env: &Env, app: &AppId) -> Option<Arc<HoldRecord>> {
     let holds = &env.state.index().holds;
     if holds.is_empty() { None } else { holds.get(&(env.cx.me(), app.clone())).cloned() }
@@ -272,4 +293,17 @@ fn write_hold(env: &mut Env, app: &AppId, current: Option<&HoldRecord>, next: Op
         env.note_in(&app.namespace, "held", format!("{}.{}", app.name, next.service), text);
     }
     env.write_and_apply(Kind::HOLD, &app.to_string(), next.map(encode), Urgency::Ordinary);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_queue_in_a_large_cluster_delays_a_review() {
+        assert!(rest_ms(Some(NoHold::NotLarge), 50, 400) < REVIEW_MS);
+        assert!(rest_ms(Some(NoHold::NoRoom), 700, 2_400) > 60 * REVIEW_MS);
+        assert_eq!(rest_ms(Some(NoHold::Older), 700, 2_400), 0);
+        assert_eq!(rest_ms(None, 700, 2_400), 0);
+    }
 }
