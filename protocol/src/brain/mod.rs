@@ -325,9 +325,9 @@ impl Brain {
         self.cluster.place_tick(&mut self.env, &mut self.agent);
         self.deliver_changes();
         self.env.accounts_tick();
-        if self.env.state.has_ranks() {
-            let wall = self.env.majority_now().wall;
-            self.env.state.age_queue(wall);
+        if self.env.state.is_ageing_due(self.env.cx.now().ms) {
+            let now = self.env.majority_now();
+            self.env.state.age_queue(now.ms, self.env.cx.me(), now.wall);
         }
 
         // This daemon's identity. Its tasks are not resumed while it is unsure of that.

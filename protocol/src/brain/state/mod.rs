@@ -56,11 +56,12 @@ mod tokens;
 mod uses;
 mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::base::ids::{AppId, ClaimId, KeyId, PeerId};
 use crate::base::table::Table;
+use crate::brain::timers::Timers;
 use crate::ledger::floor::ProtocolFloor;
 use crate::ledger::index::{LedgerIndex, Queued, ReceivedClockReport};
 use crate::ledger::record::{Frame, RecordKey, Stored};
@@ -94,10 +95,8 @@ pub(crate) struct State {
     ready_successors: BTreeMap<ClaimId, u64>,
     /// The health of the tasks that a drain has stopped while they were not ready. An ended claim has no health.
     unready_at_stop: BTreeMap<ClaimId, Health>,
-    /// The stewardship records whose ranks still rise, each with the time of the next rise in ms since the Unix epoch.
-    rises: BTreeSet<(u64, AppId, PeerId)>,
-    /// The latest time for which ranks were raised, in ms since the Unix epoch.
-    aged_at: u64,
+    /// When the ranks of each app with pending services are derived next.
+    rises: Timers,
     /// The highest protocol floor of any owner.
     floor: Option<ProtocolFloor>,
     /// Documents that are open in memory, least recently used first.
@@ -282,8 +281,9 @@ impl State {
         self.shared = true;
         self.ledger = other.ledger.clone();
         self.index = other.index.clone();
-        self.rises.clone_from(&other.rises);
-        self.aged_at = other.aged_at;
+        // The other peer's timers are on its own monotonic clock.
+        self.rises = Timers::default();
+        other.index.queue.iter().for_each(|(_, app, ..)| self.rises.schedule(app, 0));
         self.floor.clone_from(&other.floor);
         self.frameworks = other.frameworks.clone();
         self.routes = other.routes.clone();
