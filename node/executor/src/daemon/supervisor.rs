@@ -480,6 +480,9 @@ impl Supervisor {
 
         self.memory_guard.forget(claim);
         self.report_start(claim, &mut report_at, &runs).await;
+        if runs.is_none() && exit.exit_code.is_some() {
+            self.report_missed_start(claim).await;
+        }
         self.end(claim, &exit, &stop_requests).await;
 
         // While this connection is open, the shim leaves the parent cgroups to the daemon.

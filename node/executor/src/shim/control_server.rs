@@ -19,8 +19,6 @@ pub struct ControlServer {
     listener: UnixListener,
     clients: Vec<ControlClient>,
     state: State,
-    /// The state of the running task, until a client watches. A brief task can end before its shim reads the first request.
-    unseen_start: Option<State>,
     /// The task has exited, and the exit is about to be reported.
     pub over: bool,
     /// A client has asked the task to stop.
@@ -56,7 +54,6 @@ impl ControlServer {
             listener,
             clients: Vec::new(),
             state: State::Starting,
-            unseen_start: None,
             over: false,
             stop_requested: false,
             docker_socket: None,
@@ -77,11 +74,6 @@ impl ControlServer {
 
     /// Sets the task's state and sends it to the watching clients.
     pub fn set(&mut self, state: State) {
-        let is_watched = self.clients.iter().any(|client| client.watches);
-        if !is_watched && matches!(state, State::Running { .. }) {
-            self.unseen_start = Some(state.clone());
-        }
-
         self.state = state;
         let encoded = line(&Response::State { state: self.state.clone() });
         for client in self.clients.iter_mut().filter(|client| client.watches) {
@@ -122,12 +114,6 @@ impl ControlServer {
                 if let (Request::DockerSocket, Some(socket)) = (&request, &self.docker_socket) {
                     client.pass(socket);
                     continue;
-                }
-                if matches!(request, Request::Watch)
-                    && let Some(state) = self.unseen_start.take()
-                    && matches!(self.state, State::Ended { .. })
-                {
-                    client.send(&line(&Response::State { state }));
                 }
                 actions.extend(client.respond(request, &self.state, &mut self.pause));
             }
@@ -249,8 +235,6 @@ impl ControlClient {
 
 #[cfg(test)]
 mod tests {
-    use rialto_node_task::dir::Exit;
-
     use super::*;
 
     #[test]
@@ -269,26 +253,5 @@ mod tests {
         let mut received = vec![0; expected.len()];
         client.read_exact(&mut received).unwrap();
         assert_eq!(received, expected);
-    }
-
-    #[test]
-    fn the_first_watcher_hears_of_the_start_of_a_task_that_has_ended() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("control.sock");
-        let listener = UnixListener::bind(&path).unwrap();
-        listener.set_nonblocking(true).unwrap();
-        let mut client = UnixStream::connect(&path).unwrap();
-        let mut control = ControlServer::new(listener);
-
-        let exit = Exit::failed("it ended");
-        let states = [State::Running { started_at: 1, digest: None }, State::Ended { exit }];
-        states.iter().for_each(|state| control.set(state.clone()));
-        client.write_all(&line(&Request::Watch)).unwrap();
-        control.serve(None);
-        drop(control);
-
-        let mut received = Vec::new();
-        client.read_to_end(&mut received).unwrap();
-        assert_eq!(received, states.map(|state| line(&Response::State { state })).concat());
     }
 }
