@@ -81,10 +81,10 @@ mod tests {
 
     use super::*;
     use crate::brain::test_support::{app, founder};
-    use crate::ledger::clock_report::{ClockReport, SignedClockReport};
+    use crate::ledger::clock_report::SignedClockReport;
     use crate::ledger::index::{Pending, ReceivedClockReport};
     use crate::ledger::record::Signature;
-    use crate::model::Resources;
+    use crate::model::{ClockReport, Resources};
 
     const MINUTE_MS: u64 = 60_000;
     const ME: PeerId = PeerId([8; 32]);
