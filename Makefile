@@ -28,7 +28,7 @@
 # make bench-locks  the lock group compared with etcd (BENCH=--quick for a short run)
 # make openb        GPU packing on a production trace (OPENB=DIR)
 # make yardstick    the failure detector compared with SWIM (YARDSTICK="--machines 100" for a short run)
-# make size         traffic and cost with 100, 1,000 and 10,000 simulated peers, and with waiting jobs; takes 20 minutes and 9 GiB
+# make size         traffic and cost with 100, 1,000 and 10,000 simulated peers, and with waiting jobs; takes over 35 minutes, and 9 GiB
 
 # The quotes are for the shell.
 TARGET_DIR := "$(or $(CARGO_TARGET_DIR),target)"
