@@ -37,8 +37,9 @@ services:
         NGINX server { listen 8000 backlog=4096; return 200 BODY; } }
     x-rialto: {routes: [{host: bench.test, port: 8000}]}
 ";
-/// The start of every configuration of nginx.
-pub const NGINX: &str = "daemon off; user root; pid /dev/null; events { worker_connections 8192; } http { access_log off; \
+/// The start of every configuration of nginx. It deletes its PID file when it exits, so that must not be `/dev/null`.
+pub const NGINX: &str = "daemon off; user root; pid /tmp/rialto-bench-nginx.pid; \
+    events { worker_connections 8192; } http { access_log off; \
     keepalive_requests 100000000; client_body_temp_path /tmp; proxy_temp_path /tmp; fastcgi_temp_path /tmp; \
     uwsgi_temp_path /tmp; scgi_temp_path /tmp;";
 const NGINX_PROXY: &str = r#"worker_processes auto; NGINX
