@@ -201,6 +201,27 @@ pub enum ClientRequest {
     RulesApplied {
         withdrawn: Vec<(PeerId, ClaimId)>,
     },
+    /// Begins the restore of an app, or records one of its steps. The reply is [`crate::effect::Reply::Done`], and follows
+    /// the write to the disk.
+    Restore {
+        namespace: String,
+        app: String,
+        change: RestoreChange,
+    },
+}
+
+/// The change of a [`ClientRequest::Restore`].
+#[derive(Clone, Debug)]
+pub enum RestoreChange {
+    /// Only if `replaces` names it, the restore takes the place of an unfinished one.
+    Begin {
+        restore: Box<crate::model::restore::Restore>,
+        replaces: Option<ChangeId>,
+    },
+    Update {
+        id: ChangeId,
+        update: crate::model::restore::RestoreUpdate,
+    },
 }
 
 /// The change of a [`ClientRequest::Services`].

@@ -5,6 +5,7 @@
 mod advice;
 mod app_backups;
 mod app_claims;
+mod app_restores;
 mod apps;
 mod auto_resources;
 mod autoscale;
@@ -114,6 +115,7 @@ use crate::model::app::NAMESPACE;
 
 pub use advice::AdviceDraft;
 pub use app_claims::AppClaims;
+pub use app_restores::{RestoreDuty, RestoreStep, RestoreWait};
 pub use certificate_work::{CertificateNeeds, CertificateWork};
 pub use certificates::CertificateSource;
 pub use cluster_backups::{BackupTurn, OwnImage};

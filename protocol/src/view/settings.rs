@@ -57,8 +57,13 @@ impl View<'_> {
 
     /// The peer that does the work named `key`. It changes when that peer is down, and each side of a partition has one.
     pub fn worker_for(&self, key: &str) -> Option<PeerId> {
+        self.worker_among(Duty::Keyed, key)
+    }
+
+    /// Like [`View::worker_for`], among the peers that may perform a duty.
+    pub(super) fn worker_among(&self, duty: Duty, key: &str) -> Option<PeerId> {
         let hash = u64::from_le_bytes(*blake3::hash(key.as_bytes()).as_bytes().first_chunk()?);
-        self.brain.env.eligible_for(Duty::Keyed).max_by_key(|peer| (rendezvous(hash, peer.ring()), *peer))
+        self.brain.env.eligible_for(duty).max_by_key(|peer| (rendezvous(hash, peer.ring()), *peer))
     }
 
     /// Whether this peer does the work named `key`. A peer that has just started first waits for the others' records.

@@ -48,7 +48,7 @@ impl ChangeState {
 pub struct ChangeResult {
     /// The change's ID. It is empty in the result of an app's present definition.
     pub id: String,
-    /// `deploy`, `rollback`, `restart`, `scale` or `drain`.
+    /// `deploy`, `rollback`, `restart`, `scale`, `restore` or `drain`.
     pub kind: String,
     /// The app that was changed. A drain has none.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -97,6 +97,8 @@ pub mod register;
 #[doc(hidden)]
 pub mod replica;
 pub mod resources;
+#[doc(hidden)]
+pub mod restore;
 pub mod rollout;
 pub mod route;
 #[doc(hidden)]

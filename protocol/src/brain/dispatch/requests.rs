@@ -52,6 +52,9 @@ impl Brain {
             ClientRequest::Pool { name, change } => resources::change_pool(env, id, &name, change),
             ClientRequest::Drain(change) => cluster::change_drain(env, &mut self.agent, id, change),
             ClientRequest::Setting(change) => resources::change_setting(env, id, &change),
+            ClientRequest::Restore { namespace, app, change } => {
+                resources::change_restore(env, id, &namespace, &app, change);
+            }
         }
     }
 

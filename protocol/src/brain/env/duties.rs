@@ -22,11 +22,12 @@
 //! | Pulls of images | `nearest` | A layer is pulled twice, and each coordinator paces the registry's requests on its own. |
 //! | The scheduled backup | `History::runner` | The repository gets two backups. A peer with a stale state refuses to write one. |
 //! | Floating addresses | `floating_survey` | The address can be on both machines until they hear of each other. The terms in their reports then decide. |
+//! | Stopping and starting a restored app | `restore_runner` | Both make the same change. Neither decides whether the restore completes or goes back. |
 
 use super::Env;
 use crate::base::ids::PeerId;
 use crate::membership::State;
-use crate::wire::PROTOCOL_POOL;
+use crate::wire::{PROTOCOL_POOL, PROTOCOL_V6};
 
 /// A kind of work for which the peers choose one of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +39,7 @@ pub(crate) enum Duty {
     Pulls,
     Backup,
     Floating,
+    Restore,
 }
 
 impl Duty {
@@ -45,6 +47,7 @@ impl Duty {
     fn protocol(self) -> Option<u32> {
         match self {
             Duty::Pulls => None,
+            Duty::Restore => Some(PROTOCOL_V6),
             Duty::Keyed | Duty::Certificates | Duty::Pools | Duty::Backup | Duty::Floating => Some(PROTOCOL_POOL),
         }
     }

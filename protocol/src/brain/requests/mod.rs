@@ -460,6 +460,7 @@ fn log_warnings(env: &mut Env, app: &AppId, warnings: Vec<String>) {
 
 /// Makes the checks that every change to an app must pass.
 fn check_change(env: &Env, origin: &Origin, app: &AppId, edit: &Edit) -> Result<(), RequestError> {
+    resources::check_restore(env, app, &origin.change)?;
     fits(env, app, edit)?;
     check_system_task(env, app, edit)?;
     resources::check_policy(env, &origin.by, app, edit)?;

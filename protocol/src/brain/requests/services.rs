@@ -6,6 +6,7 @@ use super::{Origin, Requests, with_times};
 use crate::action::Action;
 use crate::brain::edits::{self, Purpose};
 use crate::brain::env::Env;
+use crate::brain::resources;
 use crate::effect::{Reply, RequestError};
 use crate::event::ServiceAction;
 use crate::ledger::Edit;
@@ -43,9 +44,17 @@ impl Requests {
             Some(service) => known_service(env, &origin.by, name, service)?,
             None => known(env, &origin.by, name)?,
         };
+        // A start that finds nothing stopped writes no change, and must not report success during a restore either.
+        if !env.state.is_made(&app, &origin.change) {
+            resources::check_restore(env, &app, &origin.change)?;
+        }
+
         let mut spec = AppSpec::clone(&env.state.documents()[&app].spec);
         let mut stopped = edits::stopped_services(env, &app);
         stopped.retain(|service, one| only.map_or(!one.was_scaled_down, |only| only == service));
+        if let Some(restore) = env.state.index().restore_of(&app.namespace, name).filter(|one| one.holds_app()) {
+            stopped.retain(|service, _| restore.resumes(service));
+        }
         if let Some(service) = only.filter(|only| stopped.is_empty() && spec.services[*only].replicas == 0) {
             return Err(RequestError::Invalid(match spec.services[service].sidecar_of() {
                 Some(owner) => format!("cannot start {service}: it is a sidecar; start its owner {owner}"),

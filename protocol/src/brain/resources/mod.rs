@@ -1,6 +1,7 @@
 //! Cluster-wide resources that tasks use: volumes, secrets and network addresses.
 //!
 //! - `volumes`: creates, removes and releases named volumes.
+//! - `app_restores`: records the restores of whole apps, and keeps other changes away from those apps.
 //! - `awaited`: ends a restored cluster's wait for a volume.
 //! - `backups`: records the attempts to back up this machine's volumes.
 //! - `presence`: records which volumes are missing from this machine's disks, and those that the ledger lacks.
@@ -16,6 +17,7 @@
 //! - `secrets`: stores sealed secrets and their keys in the ledger.
 //! - `subnets`: assigns subnets and virtual addresses, and detects port conflicts.
 
+mod app_restores;
 mod awaited;
 mod backups;
 mod certificates;
@@ -34,6 +36,7 @@ mod volumes;
 
 use crate::base::ids::VolumeId;
 use crate::model::network::OverflowSetting;
+pub(super) use app_restores::{change_restore, check_restore};
 pub(super) use backups::note_backup;
 pub(super) use certificates::change_certificates;
 pub(crate) use certificates::planner;

@@ -34,7 +34,7 @@ pub(in crate::brain) fn change_setting(env: &mut Env, request: u64, change: &Set
 }
 
 /// Checks a change, and returns an entry with its value.
-fn entry_of(env: &Env, change: &SettingChange) -> Result<Entry, RequestError> {
+pub(super) fn entry_of(env: &Env, change: &SettingChange) -> Result<Entry, RequestError> {
     let SettingChange { topic, scope, name, value, .. } = change;
     name_fault(name).map_or(Ok(()), |fault| Err(RequestError::Invalid(fault)))?;
     let incarnation = env.state.index().incarnation_of(scope);
@@ -59,15 +59,20 @@ fn write_setting(env: &mut Env, user: &str, change: &SettingChange) -> Result<()
         (Some(_), Some(_)) => "changed",
     };
     env.require_protocol(PROTOCOL_POOL, &format!("{topic} {name}"))?;
-    let last = env.state.index().settings.get(&id).and_then(winner).map_or(0, |(_, old)| old.version);
-    let entry = Entry { version: last.saturating_add(1), user: user.into(), at: now, ..entry };
-    env.write_and_apply(Kind::SETTING, &id, Some(encode(&entry)), Urgency::Now);
+    write_entry(env, &id, user, entry);
     let text = format!("{user} {verb} {topic} {name}");
     match scope.as_str() {
         CLUSTER => env.cx.note_here("setting", name.clone(), text),
         namespace => env.note_here_in(namespace, "setting", name, text),
     }
     Ok(())
+}
+
+/// Writes a setting that wins over all that this peer knows.
+pub(super) fn write_entry(env: &mut Env, id: &str, user: &str, entry: Entry) {
+    let last = env.state.index().settings.get(id).and_then(winner).map_or(0, |(_, old)| old.version);
+    let entry = Entry { version: last.saturating_add(1), user: user.into(), at: env.majority_now().wall, ..entry };
+    env.write_and_apply(Kind::SETTING, id, Some(encode(&entry)), Urgency::Now);
 }
 
 fn check_room(env: &Env, SettingChange { topic, scope, max, .. }: &SettingChange) -> Result<(), RequestError> {
@@ -102,7 +107,7 @@ pub(in crate::brain) fn write_report(env: &mut Env, change: &SettingChange) -> R
 }
 
 /// Deletes this peer's records that no longer matter. A removal goes last, so that no older value returns.
-fn collect(env: &mut Env, now: u64) {
+pub(super) fn collect(env: &mut Env, now: u64) {
     let (index, me) = (env.state.index(), env.cx.me());
     let has_ended = |key: &str, owners: &Owners| {
         let record = scope_and_name(key).and_then(|(scope, _)| index.namespaces.record(scope));
@@ -113,7 +118,10 @@ fn collect(env: &mut Env, now: u64) {
         let old = winner(owners).filter(|(_, last)| last.at.saturating_add(KEPT_MS) < now && owners.contains_key(&me));
         old.is_some_and(|(owner, last)| owner != me || (last.value.is_none() && owners.len() == 1))
     };
-    let settings = index.settings.below("").filter(|(key, owners)| has_ended(key, owners) || is_outdated(owners));
+    // The records of a restore count together, so an unfinished one needs them all.
+    let is_merged = |key: &str| index.restores.is_unfinished(key);
+    let settings = index.settings.below("");
+    let settings = settings.filter(|(key, owners)| has_ended(key, owners) || is_outdated(owners) && !is_merged(key));
     let reports = index.reports.below("").filter(|(key, owners)| has_ended(key, owners));
     let unwanted: Vec<(Kind, String)> = settings
         .map(|(key, _)| (Kind::SETTING, key.into()))

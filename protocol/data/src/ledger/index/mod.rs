@@ -34,6 +34,8 @@ pub mod places;
 mod priorities;
 mod proxies;
 mod queues;
+#[doc(hidden)]
+pub mod restores;
 pub mod secrets;
 #[doc(hidden)]
 pub mod settings;
@@ -293,6 +295,8 @@ pub struct LedgerIndex {
     pub settings: Arc<settings::Entries>,
     #[doc(hidden)]
     pub reports: Arc<settings::Entries>,
+    #[doc(hidden)]
+    pub restores: Arc<restores::Restores>,
     #[doc(hidden)]
     pub pools: Arc<machine_pools::MachinePools>,
     /// The measured use of the namespaces that have a disk limit.
