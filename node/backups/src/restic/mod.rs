@@ -47,6 +47,7 @@ use output::Report;
 pub use output::{Backup, Inventory, Progress, Saved};
 pub use process::{BoxFuture, Event, Process, Runner};
 use process::{Patience, Running};
+use rialto_data::base::time::rfc3339;
 pub use rialto_data::model::backup_target::Target;
 pub use upload::Upload;
 
@@ -133,10 +134,30 @@ impl Restic {
         &self,
         directory: &str,
         tag: &str,
+        progress: impl FnMut(Progress) + Send,
+    ) -> Result<Saved, Error> {
+        self.back_up_as_of(directory, tag, None, progress).await
+    }
+
+    /// Like [`Self::back_up`]. The backup gets the time `taken_at`, in ms since the Unix epoch, instead of that of its start.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::back_up`].
+    pub async fn back_up_as_of(
+        &self,
+        directory: &str,
+        tag: &str,
+        taken_at: Option<u64>,
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<Saved, Error> {
+        // restic reads it as a local time, and its zone is UTC.
+        let time = taken_at.map(|at| rfc3339(at).replace('T', " ").replace('Z', ""));
         // A snapshot can hold a file's new time with its old content, so an unchanged time proves nothing.
-        let arguments = ["backup", "--json", "--force", "--host", HOST, "--tag", tag, directory];
+        let mut arguments = vec!["backup", "--json", "--force", "--host", HOST, "--tag", tag, directory];
+        if let Some(time) = &time {
+            arguments.extend(["--time", time.as_str()]);
+        }
         let (mut running, mut report) = (self.start(&arguments, Patience::Long).await?, Report::default());
         let result = loop {
             match running.output().await {

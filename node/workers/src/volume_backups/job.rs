@@ -214,8 +214,9 @@ async fn back_up(
             Some(source) => source,
             None => source::take_one(scoped, &job.volume, progress).await?,
         };
+        let taken_at = snapshot.as_ref().map(|open| open.snapshot.taken_at);
         restic = plan.start(scoped, Some(Data::ReadOnly(&data)), snapshot).await?;
-        let saved = restic.back_up(BackupTask::DATA, &tag, |done| {
+        let saved = restic.back_up_as_of(BackupTask::DATA, &tag, taken_at, |done| {
             progress.send_replace(step("saving the files", done.bytes, done.total_bytes));
         });
         saved.await?
