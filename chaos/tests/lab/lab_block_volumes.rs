@@ -109,6 +109,29 @@ fn shut_down_and_return(lab: &mut Lab) {
     assert_eq!(eventually(lab.machine(0), "cat /data/unflushed"), "kept\n");
 }
 
+/// Restores a volume that cannot hold its data twice, first from half of its archive and then from all of it.
+fn restore_when_full(lab: &Lab, lines: usize) {
+    let first = lab.machine(0);
+    eventually(first, "cd /data; yes | head -c 85M >filler; md5sum small large filler >sums; echo old >mark");
+    let archive = lab.folder().join("data.tar");
+    first.done(&["volume", "backup", VOLUME, archive.to_str().unwrap()]).unwrap();
+    let bytes = std::fs::read(&archive).unwrap();
+    assert!(bytes.len() > 90 << 20);
+    let half = lab.folder().join("half.tar");
+    std::fs::write(&half, &bytes[..bytes.len() / 2]).unwrap();
+    eventually(first, "echo new >/data/mark");
+
+    for (file, succeeds, mark) in [(half, false, "new\n"), (archive, true, "old\n")] {
+        first.done(&["stop", "notes"]).unwrap();
+        let restored = first.cli(&["volume", "restore", VOLUME, file.to_str().unwrap()]).unwrap();
+        assert_eq!(restored.code == 0, succeeds, "{restored:?}");
+        first.done(&["start", "notes"]).unwrap();
+        assert_eq!(eventually(first, "cat /data/mark"), mark);
+        verify(first, lines);
+    }
+    eventually(first, "cd /data; rm -f filler; md5sum small large >sums");
+}
+
 #[test]
 fn a_volume_is_converted_filled_grown_and_converted_back() {
     let Some(mut lab) = mirroring_cluster_of(3, 3) else { return };
@@ -140,9 +163,7 @@ fn a_volume_is_converted_filled_grown_and_converted_back() {
     eventually(first, allocate);
     lines = verify(first, lines);
 
-    let archive = lab.folder().join("data.tar");
-    first.done(&["volume", "backup", VOLUME, archive.to_str().unwrap()]).unwrap();
-    assert!(archive.metadata().unwrap().len() > 6 << 20);
+    restore_when_full(&lab, lines);
 
     deploy(&lab, "{}");
     remove_old_volume(first);

@@ -12,15 +12,16 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
-use rialto_node_backups::snapshots::Undo;
+use rialto_node_backups::snapshots::{Spared, Undo};
 use rialto_node_base::background;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame};
 use rialto_protocol::base::ids::VolumeId;
+use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::event::ClientRequest;
 use rialto_protocol::model::Volume;
 use rialto_protocol::model::namespace::{cli_for, qualify};
-use rialto_protocol::model::snapshots::REPLACED_HOURS;
+use rialto_protocol::model::snapshots::{REPLACED_HOURS, REPLACED_MAX};
 use rialto_protocol::view::{Eligible, RestorePlan};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -34,6 +35,7 @@ use super::http::forward::{Duplex, encode};
 use super::http::principal::Identity;
 use super::tasks::session_client::SessionClient;
 use super::tasks::sessions::{bridge, require_role, require_upgrade, session_with};
+use super::volume_snapshots::failed;
 use super::volumes::{open_copy, reject_if_forwarded, unreachable};
 
 /// How long this peer may take to learn what the client's peer knows, such as a scale-down or the loss of a machine.
@@ -170,21 +172,49 @@ async fn serve(api: Shared, plan: RestorePlan, volume: Volume, stream: DuplexStr
 /// Replaces the contents of an existing volume.
 async fn replace(api: &Shared, plan: &RestorePlan, volume: &Volume, client: &mut Client) -> Result<(), Problem> {
     wait_until_unused(api, volume.id, client).await?;
-    let session = open_copy(api, &volume.id.hex()).await?;
-    let undo = prepare_undo(api, plan, volume, client).await?;
+    renew_process(api, volume).await?;
+    let mut session = open_copy(api, &volume.id.hex()).await?;
+
+    let mut undo = prepare_undo(api, plan, volume, client).await?;
     if let Some(undo) = undo.as_ref().filter(|_| client.is_user) {
         client.note(undo_advice(api, plan, &undo.snapshot.id)).await?;
     }
+
+    // Even if the present data cannot stay, a full block volume needs a snapshot until the restore has ended.
+    let is_temporary = undo.is_none();
+    if is_temporary
+        && let Some(snapshots) = &api.snapshots
+        && snapshots.can_revert(volume.id)
+    {
+        undo = snapshots.prepare_undo_sparing(volume, None, false, spared(plan)).await.unwrap_or_default();
+    }
+    if let Some(undo) = &mut undo
+        && let Some(snapshot) = undo.allow_vacating().await
+        && let Ok(overwriting) = api.containers.overwrite_volume(volume, snapshot)
+    {
+        session = overwriting;
+    }
+
     let extracted = extract(session, plan, client).await;
     if let Some(undo) = undo {
         // A broken session or disk leaves it open whether the data was replaced.
         let is_refusal = |problem: &Problem| {
             matches!(problem.body().code, ErrorCode::Invalid | ErrorCode::Conflict | ErrorCode::Denied)
         };
-        undo.finish(extracted.as_ref().is_err_and(is_refusal)).await;
+        undo.finish(is_temporary || extracted.as_ref().is_err_and(is_refusal)).await;
     }
     extracted?;
     record(api, plan, volume.id).await
+}
+
+/// The process of a block volume outlives an upgrade, and only a current one can restore a full volume.
+async fn renew_process(api: &Shared, volume: &Volume) -> Result<(), Problem> {
+    let Some(snapshots) = &api.snapshots else { return Ok(()) };
+    snapshots.renew(volume.id).await.map_err(|error| failed("open the volume", &error))
+}
+
+fn spared(plan: &RestorePlan) -> Spared<'_> {
+    Spared { source: plan.source_snapshot.as_deref(), since: plan.app_restore_began_at }
 }
 
 /// Says how to get the data back that a restore has replaced.
@@ -206,7 +236,7 @@ async fn prepare_undo(
 ) -> Result<Option<Undo>, Problem> {
     let Some(snapshots) = &api.snapshots else { return Ok(None) };
     let room = api.read(|view| view.disk_room()).await?;
-    let prepared = snapshots.prepare_undo(volume, room, plan.keeps_empty).await;
+    let prepared = snapshots.prepare_undo_sparing(volume, room, plan.keeps_empty, spared(plan)).await;
     match &prepared {
         Ok(undo) => client.kept = undo.as_ref().map(|undo| undo.snapshot.id.clone()),
         Err(error) => {
@@ -215,7 +245,17 @@ async fn prepare_undo(
                 .await?;
         }
     }
-    Ok(prepared.unwrap_or_default())
+
+    let undo = prepared.unwrap_or_default();
+    for snapshot in undo.as_ref().map(Undo::discarded).unwrap_or_default() {
+        let note = format!(
+            "this restore discards snapshot {} of {}, because a volume keeps the data of {REPLACED_MAX} restores",
+            snapshot.id,
+            rfc3339(snapshot.taken_at)
+        );
+        client.note(note).await?;
+    }
+    Ok(undo)
 }
 
 /// Waits for the tasks that are stopping. Fails if a task keeps using the volume.

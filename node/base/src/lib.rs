@@ -8,6 +8,7 @@
 //! | [`sys`] | Linux interfaces: cgroups, pidfds and extended attributes |
 //! | [`host`], [`labels`] | The host's name and disks; the rules for a machine's labels |
 //! | [`reserve`] | Disk space that is kept for deleting on a full disk |
+//! | [`vacated`] | The mark of a block volume whose restore has deleted the old data |
 //! | [`pool`], [`json`] | Limited capacity that namespaces share; a bound on untrusted JSON |
 //! | [`instruments`] | The counters and histograms behind the metrics |
 //! | [`background`] | Starting tokio tasks with little generated code |
@@ -25,4 +26,5 @@ pub mod released;
 pub mod reserve;
 pub mod sealing;
 pub mod sys;
+pub mod vacated;
 pub mod verify;

@@ -210,20 +210,25 @@ impl Copies {
     /// The copy kills the processes in `cgroup` (as in `Plan::cgroup`) when it is fenced or must remount. It forgets the
     /// cgroup by itself once that is gone.
     pub async fn attach(&self, volume: VolumeId, cgroup: &str) -> io::Result<()> {
-        self.wait_for_mount(volume, Some(cgroup)).await
+        self.wait_for_mount(volume, Some(cgroup), true).await
     }
 
     /// Returns once the volume is mounted, for a user that is no task, such as a restore. It fails after 60 s.
     pub async fn mounted(&self, volume: VolumeId) -> io::Result<()> {
-        self.wait_for_mount(volume, None).await
+        self.wait_for_mount(volume, None, false).await
     }
 
-    async fn wait_for_mount(&self, volume: VolumeId, cgroup: Option<&str>) -> io::Result<()> {
+    /// Like [`Self::mounted`]. It replaces an outdated process that nothing uses.
+    pub async fn renewed(&self, volume: VolumeId) -> io::Result<()> {
+        self.wait_for_mount(volume, None, true).await
+    }
+
+    async fn wait_for_mount(&self, volume: VolumeId, cgroup: Option<&str>, renews: bool) -> io::Result<()> {
         let attempt = || async {
             let copy = self.copy(volume)?;
             let mut sessions = copy.session.subscribe();
             let number = sessions.wait_for(|session| session.is_open).await.map_err(io::Error::other)?.number;
-            if cgroup.is_some() && copy.replace().await {
+            if renews && copy.replace().await {
                 sessions.wait_for(|session| session.number > number).await.map_err(io::Error::other)?;
             }
             let request = Request::Attach { cgroup: cgroup.map(str::to_owned) };

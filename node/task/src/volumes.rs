@@ -7,6 +7,7 @@
 //! | `stamp` | Identifies `data`; see [`presence`](crate::presence) |
 //! | `lock`, `starting`, `restore.lock` | Locks for using, preparing and restoring or moving the volume |
 //! | `filling`, `restoring` | New content that replaces `data` once it is complete |
+//! | `vacated-N` | Stands in for the `data` that the restore of a block volume has deleted to make room |
 //! | `arriving` | The incomplete copy of a volume that is moving to this machine. It becomes `data` |
 //! | `snapshots` | The snapshots of a plain volume |
 //! | `leaving` | Marks a deletion in progress |
@@ -33,8 +34,9 @@ use super::mounts::clear;
 use super::presence::lock_marks;
 use super::snapshots;
 
-/// The `rialtod enter` flag that replaces the task directory. The volume's directory, the task that uses it and
-/// the bytes by which a restore may grow it follow. The last two may be empty.
+/// The `rialtod enter` flag that replaces the task directory. The volume's directory, the task that uses it, the
+/// bytes by which a restore may grow it, and the number of a block volume's snapshot with the present data follow. The
+/// last three may be empty.
 pub const VOLUME_FLAG: &str = "--volume";
 /// Like [`VOLUME_FLAG`], for a session that can only read. The snapshot's directory follows.
 pub const SNAPSHOT_FLAG: &str = "--snapshot";

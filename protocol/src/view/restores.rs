@@ -35,6 +35,11 @@ pub struct RestorePlan {
     pub existing: Option<Volume>,
     /// Whether the restore can be undone even if that volume is empty.
     pub keeps_empty: bool,
+    /// The ID of the snapshot that the restore reads, which it must not discard.
+    pub source_snapshot: Option<String>,
+    /// When the restore of the whole app began, in ms since the Unix epoch. The first data that was replaced since then
+    /// stays, however often that restore repeats this one.
+    pub app_restore_began_at: Option<u64>,
     /// What the user should know about the result.
     pub warnings: Vec<String>,
 }
@@ -82,6 +87,8 @@ impl View<'_> {
                 is_older,
                 existing,
                 keeps_empty: false,
+                source_snapshot: None,
+                app_restore_began_at: None,
                 warnings,
             })
         };
@@ -301,6 +308,9 @@ impl View<'_> {
         if let Some(former) = ties.former.as_ref().filter(|_| ties.replaces) {
             warnings.push(format!(
                 "the restore releases the copy of volume {name} on {former}, whose data is unavailable; it is not deleted"
+            ));
+            warnings.push(format!(
+                "this restore cannot be undone by a snapshot; if {former} returns, its copy is listed as `given up`"
             ));
         }
         let crowded = ties.tasks.iter().find(|(.., replicas)| replicas.contains_key(peer));

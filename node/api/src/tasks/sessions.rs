@@ -67,6 +67,12 @@ pub trait Containers: Send + Sync + 'static {
     ) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
         self.copy_volume(volume, user)
     }
+    /// Connects to a process that serves the restore of a mounted block volume. It may delete the present data to make
+    /// room, because the snapshot with this number has that data.
+    #[doc(hidden)]
+    fn overwrite_volume(&self, _volume: &Volume, _snapshot: u64) -> io::Result<Box<dyn Duplex>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Connects to a process that serves one read of the open snapshot in the directory `root`.
     #[doc(hidden)]
     fn copy_snapshot(&self, _root: &std::path::Path) -> io::Result<Box<dyn Duplex>> {

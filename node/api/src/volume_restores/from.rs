@@ -16,6 +16,7 @@ use rialto_protocol::model::snapshots::is_snapshot_id;
 use rialto_protocol::view::{RestorePlan, SnapshotAt};
 use tokio::io::duplex;
 
+use super::revert::Outcome;
 use super::{catching_up, destination, plan, revert, serve, undo_advice};
 use crate::Shared;
 use crate::http::authorize::admit_to;
@@ -67,6 +68,9 @@ pub async fn restore(
             body.from_target.clone(),
         ),
     };
+    if let Source::Snapshot(found) = &source {
+        plan.source_snapshot = Some(found.snapshot.id.clone());
+    }
     if plan.peer != api.me {
         reject_if_forwarded(&api, identity, &name)?;
         if plan.is_older {
@@ -79,11 +83,17 @@ pub async fn restore(
     }
     Ok(stream_progress(api.clone(), permit, move |progress, send| async move {
         let note = |text: String| send(TransferLine::Note(text));
-        let kept = match &source {
+        let in_place = match &source {
             Source::Snapshot(found) if revert::is_possible(&api, &plan, found) => {
                 revert::revert(&api, &plan, found, &note).await?
             }
-            _ => restore_from(&api, &plan, open(&there, &source, &progress, &note), &progress, &note).await?,
+            _ => Outcome::Unsupported,
+        };
+        let kept = match in_place {
+            Outcome::Reverted { kept } => kept,
+            Outcome::Unsupported => {
+                restore_from(&api, &plan, open(&there, &source, &progress, &note), &progress, &note).await?
+            }
         };
         match kept {
             Some(snapshot) if body.reports_kept => send(TransferLine::Kept(snapshot)),

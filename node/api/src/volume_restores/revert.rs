@@ -5,7 +5,7 @@ use rialto_protocol::api::session::{FRAME_BYTES_MAX, Frame};
 use rialto_protocol::view::{RestorePlan, SnapshotAt};
 use tokio::io::{duplex, split};
 
-use super::{Client, destination, prepare_undo, record, wait_until_unused};
+use super::{Client, destination, prepare_undo, record, renew_process, wait_until_unused};
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::tasks::session_client::SessionClient;
@@ -14,16 +14,22 @@ use crate::volume_snapshots::{failed, snapshots};
 pub(super) fn is_possible(api: &Shared, plan: &RestorePlan, found: &SnapshotAt) -> bool {
     let id = found.at.volume.id;
     let is_own = !found.is_superseded_copy && plan.existing.as_ref().is_some_and(|volume| volume.id == id);
-    is_own && snapshots(api).is_ok_and(|all| all.can_revert(id))
+    is_own && snapshots(api).is_ok_and(|all| all.is_block(id))
 }
 
-/// Returns the ID of the snapshot that keeps the replaced data.
+pub(super) enum Outcome {
+    /// `kept` is the ID of the snapshot that keeps the replaced data.
+    Reverted { kept: Option<String> },
+    /// Nothing has changed, because the volume's process is outdated and cannot be replaced now.
+    Unsupported,
+}
+
 pub(super) async fn revert(
     api: &Shared,
     plan: &RestorePlan,
     found: &SnapshotAt,
     note: impl Fn(String),
-) -> Result<Option<String>, Problem> {
+) -> Result<Outcome, Problem> {
     let volume = destination(api, plan).await?;
     let stored = volume.name.clone();
     if let Some(reason) = api.read(move |view| view.transit_reason(&stored)).await? {
@@ -34,6 +40,11 @@ pub(super) async fn revert(
     let work = async {
         let mut client = Client { input, output, kept: None, is_user: false };
         wait_until_unused(api, volume.id, &mut client).await?;
+        renew_process(api, &volume).await?;
+        if !snapshots(api)?.can_revert(volume.id) {
+            return Ok(Outcome::Unsupported);
+        }
+
         for warning in &plan.warnings {
             client.note(format!("warning: {warning}")).await?;
         }
@@ -48,7 +59,7 @@ pub(super) async fn revert(
             undo.finish(false).await;
         }
         reverted.map_err(|error| failed(&format!("return to snapshot {}", row.id), &error))?;
-        record(api, plan, volume.id).await.map(|()| client.kept)
+        record(api, plan, volume.id).await.map(|()| Outcome::Reverted { kept: client.kept })
     };
     let pass_notes = async {
         let mut notes = SessionClient::new(Box::new(outer));

@@ -3,6 +3,7 @@
 //! A plain volume keeps each snapshot as a directory ([`rialto_node_task::snapshots`]). A block volume keeps them in its
 //! copies, and only its primary can use them.
 
+mod surplus;
 mod together;
 mod undo;
 
@@ -23,6 +24,7 @@ pub use rialto_node_task::snapshots::Progress;
 use rialto_node_task::snapshots::{SnapshotReader, no_room, no_such_snapshot};
 use rialto_node_task::transfer::on_thread;
 use rialto_node_task::volumes::{DATA, VolumeStore};
+pub use surplus::Spared;
 use tokio::sync::{Mutex as Turn, Notify};
 pub use undo::Undo;
 
@@ -221,6 +223,25 @@ impl Snapshots {
     /// Whether [`Self::revert`] works for a volume. The process of an older version cannot do it.
     pub fn can_revert(&self, volume: VolumeId) -> bool {
         self.copies_of(volume).and_then(|copies| copies.report(volume)).is_some_and(|report| !report.is_outdated)
+    }
+
+    /// Whether a volume is a block volume.
+    pub fn is_block(&self, volume: VolumeId) -> bool {
+        self.copies_of(volume).is_some()
+    }
+
+    /// Replaces the outdated process of an unused block volume, so that [`Self::can_revert`] holds. The process stays if
+    /// the lock group has no quorum.
+    pub async fn renew(&self, volume: VolumeId) -> io::Result<()> {
+        match self.copies_of(volume) {
+            Some(copies) if !self.can_revert(volume) => copies.renewed(volume).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a block volume is not mounted. Only its mount shows if an interrupted restore still needs a snapshot.
+    pub fn is_unmounted(&self, volume: VolumeId) -> bool {
+        self.copies_of(volume).and_then(|copies| copies.report(volume)).is_some_and(|report| !report.is_mounted)
     }
 
     /// Returns an unused block volume to one of its snapshots, in place.

@@ -3,19 +3,25 @@
 use std::io;
 
 use rialto_data::model::Volume;
-use rialto_data::model::snapshots::{Origin, REPLACED_MAX, Snapshot};
+use rialto_data::model::snapshots::{Origin, Snapshot};
+use rialto_node_block::MountedSnapshot;
 use rialto_node_task::snapshots::{Reservation, no_room};
 use rialto_node_task::transfer::on_thread;
 
-use super::{Snapshots, draft, take_block};
+use super::surplus::{Spared, surplus};
+use super::{Snapshots, draft, find_block, take_block};
 
 /// The snapshot for the data that a running restore replaces.
 pub struct Undo {
     pub snapshot: Snapshot,
+    /// The snapshots of earlier restores that make room for it.
+    discarded: Vec<Snapshot>,
     snapshots: Snapshots,
     volume: Volume,
     /// A block volume needs none, because it has its snapshot already.
     reservation: Option<Reservation>,
+    /// Keeps that snapshot from being deleted while the restore relies on it.
+    pin: Option<MountedSnapshot>,
 }
 
 impl Snapshots {
@@ -27,6 +33,17 @@ impl Snapshots {
         room: Option<u64>,
         keeps_empty: bool,
     ) -> io::Result<Option<Undo>> {
+        self.prepare_undo_sparing(volume, room, keeps_empty, Spared::default()).await
+    }
+
+    /// Like [`Self::prepare_undo`]. It discards none of the `spared` snapshots.
+    pub async fn prepare_undo_sparing(
+        &self,
+        volume: &Volume,
+        room: Option<u64>,
+        keeps_empty: bool,
+        spared: Spared<'_>,
+    ) -> io::Result<Option<Undo>> {
         let id = volume.id;
         let copies = self.copies_of(id);
         if let Some(copies) = copies {
@@ -37,10 +54,7 @@ impl Snapshots {
         if !has_files && !keeps_empty {
             return Ok(None);
         }
-        if existing.iter().filter(|snapshot| snapshot.origin == Origin::Restore).count() >= REPLACED_MAX {
-            let message = format!("the volume already keeps the data of {REPLACED_MAX} earlier restores");
-            return Err(io::Error::new(io::ErrorKind::QuotaExceeded, message));
-        }
+
         let mut snapshot = draft(Origin::Restore);
         let (snapshot, reservation) = match copies {
             Some(_) if room == Some(0) => return Err(no_room()),
@@ -58,19 +72,63 @@ impl Snapshots {
                 on_thread(reserve).await?
             }
         };
-        Ok(Some(Undo { snapshot, snapshots: self.clone(), volume: volume.clone(), reservation }))
+
+        // One snapshot waits for the outcome, so that a failed restore costs none. There are more only after restores that
+        // never finished, and those must not pile up. One that is being read stays until the next restore.
+        let discarded = surplus(&existing, spared);
+        for earlier in discarded.iter().rev().skip(1) {
+            let _ = self.delete(id, &earlier.id).await;
+        }
+        Ok(Some(Undo { snapshot, discarded, snapshots: self.clone(), volume: volume.clone(), reservation, pin: None }))
     }
 }
 
 impl Undo {
+    /// The snapshots of earlier restores that are gone once this one has succeeded.
+    pub fn discarded(&self) -> &[Snapshot] {
+        &self.discarded
+    }
+
+    /// Lets the restore of a block volume delete the old data if it needs the space. Returns the number of the snapshot to
+    /// which the volume's process returns if that restore fails, or `None` if the old data must stay.
+    pub async fn allow_vacating(&mut self) -> Option<u64> {
+        let id = self.volume.id;
+        if !self.snapshots.can_revert(id) {
+            return None;
+        }
+        let copies = self.snapshots.copies_of(id)?;
+        let (number, _) = find_block(copies, id, &self.snapshot.id).ok()?;
+        self.pin = Some(copies.mount_snapshot(id, number).await.ok()?);
+        Some(number)
+    }
+
     /// Ends the restore. A restore that is known to have changed nothing leaves no snapshot.
     pub async fn finish(self, is_unchanged: bool) {
-        if self.reservation.is_none() && is_unchanged {
+        let Self { snapshot, discarded, snapshots, volume, reservation, pin } = self;
+        let is_plain = reservation.is_some();
+        drop(reservation);
+
+        // A volume that a failed restore has vacated has its data again once it counts as mounted.
+        let has_data = match snapshots.copies_of(volume.id) {
+            Some(copies) if pin.is_some() => copies.mounted(volume.id).await.is_ok(),
+            _ => true,
+        };
+        drop(pin);
+
+        let this = snapshots.clone();
+        let existing = on_thread(move || Ok(this.list(volume.id))).await.unwrap_or_default();
+        let obsolete = if is_unchanged && has_data && !is_plain {
+            Some(&snapshot)
+        } else if existing.iter().any(|other| other.id == snapshot.id) {
+            discarded.last()
+        } else {
+            None
+        };
+        if let Some(obsolete) = obsolete {
             // If it stays, it lapses like any other.
-            let _ = self.snapshots.delete(self.volume.id, &self.snapshot.id).await;
+            let _ = snapshots.delete(volume.id, &obsolete.id).await;
         }
-        drop(self.reservation);
-        self.snapshots.0.changed.notify_one();
+        snapshots.0.changed.notify_one();
     }
 }
 

@@ -14,6 +14,7 @@ use super::Driver;
 use super::device::{Image, Snapshot};
 use super::engine::{Queue, State};
 use super::revert::{self, Revert};
+use super::vacated::{self, RESTORE_LOCK, Vacated};
 use crate::frontend::{self, Mounted, Options};
 use crate::layout::Layout;
 use crate::lock;
@@ -34,7 +35,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const SNAPSHOT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(10);
 /// The lock files that the users of a volume hold in its root.
-const LOCKS: [&str; 2] = ["lock", "restore.lock"];
+const LOCKS: [&str; 2] = ["lock", RESTORE_LOCK];
 
 pub(super) struct Front {
     pub steps: Queue<Step>,
@@ -65,6 +66,8 @@ struct Users {
     /// The snapshot of each mount, and of each return to a snapshot.
     snapshots: BTreeMap<u64, u64>,
     last_mount: u64,
+    /// The snapshot that has the volume's data, while a restore has deleted that.
+    only_data: Option<u64>,
     is_exiting: bool,
     must_force: bool,
 }
@@ -149,6 +152,8 @@ impl Driver {
                 self.measure(mount.as_ref());
                 self.input(Input::Stepped(result));
             } else {
+                // The next user of the volume gets the error.
+                let _ = self.require_data(&mut mount);
                 self.look_after(&mut mount);
                 self.measure(mount.as_ref());
             }
@@ -195,6 +200,9 @@ impl Driver {
         let options =
             Options { size, format, sync: self.engine.is_sync_always(), write_back: !format, ..Options::default() };
         let mounted = frontend::mount(Arc::new(Image(self)), &self.layout.mount_point(), options)?;
+        // The snapshot of an interrupted restore needs its protection before the mount is reported. The first user
+        // repeats a look that fails.
+        let _ = self.inspect_restore(&mounted);
         let now = Instant::now();
         let mut search_periods = SEARCH_PERIODS;
         let next_search = now + search_periods.fail();
@@ -283,6 +291,7 @@ impl Driver {
         if let Some((_, size)) = growing.filter(|(mount, _)| self.is_serving() && self.front.becomes_unused(mount)) {
             self.mount_again(&mut slot, size);
         }
+        self.require_data(&mut slot)?;
         let mount = slot.as_mut().filter(|mount| self.is_serving() && !mount.mounted.has_failed());
         let mount = mount.ok_or_else(not_mounted)?;
         self.apply_sync(mount)?;
@@ -318,8 +327,12 @@ impl Driver {
     /// The file system is frozen meanwhile, so the snapshot has all completed writes and needs no journal replay.
     pub fn snapshot(&'static self, label: String) -> io::Result<u64> {
         let mount = lock(&self.front.mount);
-        let create = || self.call(Request::CreateSnapshot { label });
-        match mount.as_ref().ok_or_else(not_mounted)?.mounted.while_frozen(create)?? {
+        let mounted = &mount.as_ref().ok_or_else(not_mounted)?.mounted;
+        let create = || match self.inspect_restore(mounted)? {
+            Some(_) => Err(vacated::busy()),
+            None => self.call(Request::CreateSnapshot { label }),
+        };
+        match mounted.while_frozen(create)?? {
             Reply::Snapshot(id) => Ok(id),
             _ => Err(io::Error::other("the snapshot has no ID")),
         }
@@ -327,7 +340,9 @@ impl Driver {
 
     pub fn delete_snapshot(&'static self, id: u64) -> io::Result<()> {
         let is_mounted = || lock(&self.front.users).snapshots.values().any(|mounted| *mounted == id);
-        let is_released = || !is_mounted() && self.engine.with_store(revert::unfinished) != Some(id);
+        let has_only_data = || lock(&self.front.users).only_data == Some(id);
+        let is_released =
+            || !is_mounted() && !has_only_data() && self.engine.with_store(revert::unfinished) != Some(id);
         if !wait_for(SNAPSHOT_RELEASE_TIMEOUT, is_released) {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, "a backup or a restore is reading the snapshot"));
         }
@@ -347,23 +362,51 @@ impl Driver {
     }
 
     fn revert_to_held(&'static self, id: u64) -> io::Result<()> {
-        let call = |request| self.call(request);
         let revert = self.plan_revert(id)?;
-        revert.verify(&call)?;
+        revert.verify(&|request| self.call(request))?;
         let mut slot = lock(&self.front.mount);
         let mount = slot.as_ref().filter(|_| self.is_serving()).ok_or_else(not_mounted)?;
         if self.front.tasks.are_running() || !wait_for(LOCK_TIME_MAX + PATIENCE, || !self.front.is_used(mount)) {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, "the volume is in use"));
         }
+        self.apply_revert(&revert, &mut slot)
+    }
+
+    fn apply_revert(&'static self, revert: &Revert, slot: &mut Option<Mount>) -> io::Result<()> {
+        let mount = slot.as_ref().ok_or_else(not_mounted)?;
         let size = mount.pending_size.unwrap_or(mount.options.size);
-        self.unmount(&mut slot);
-        let begun = revert.begin(&call);
-        self.mount_again(&mut slot, size);
+        self.unmount(slot);
+        let begun = revert.begin(&|request| self.call(request));
+        self.mount_again(slot, size);
         match *slot {
             Some(_) => begun,
             None => Err(io::Error::other(
                 "it was interrupted, and continues when the volume is mounted; see `rialto status`",
             )),
+        }
+    }
+
+    /// Finds out whether a restore has deleted the volume's data, and protects the snapshot that has it.
+    fn inspect_restore(&self, mounted: &Mounted) -> io::Result<Option<Vacated>> {
+        let found = mounted.with_root(vacated::inspect)?;
+        // An older version may have deleted the snapshot. Then no task starts, and only another restore helps.
+        let found = found.filter(|vacated| self.engine.snapshot_size(vacated.snapshot).is_some());
+        lock(&self.front.users).only_data = found.map(|vacated| vacated.snapshot);
+        Ok(found)
+    }
+
+    /// Gives the volume its data back if a restore has deleted that and then failed. Fails while such a restore runs.
+    fn require_data(&'static self, slot: &mut Option<Mount>) -> io::Result<()> {
+        let Some(mount) = slot.as_ref().filter(|mount| self.is_serving() && !mount.mounted.has_failed()) else {
+            return Ok(());
+        };
+        match self.inspect_restore(&mount.mounted)? {
+            None => Ok(()),
+            Some(Vacated { is_abandoned: false, .. }) => Err(vacated::busy()),
+            Some(Vacated { snapshot, .. }) => {
+                info!("a restore has failed, so the volume gets its earlier data back");
+                self.apply_revert(&self.plan_revert(snapshot)?, slot)
+            }
         }
     }
 

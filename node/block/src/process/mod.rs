@@ -11,6 +11,7 @@
 //! | `links`, `link`, `identity` | Two for each link | Connections to the other copies |
 //! | `front` | One | The mount and its users |
 //! | `revert` | | The return to a snapshot |
+//! | `vacated` | | A restore that has deleted the old data |
 //! | `server` | One, and one for each connection | The control socket |
 //! | `outbox`, `reports` | One while a daemon runs | Messages to the daemon |
 //! | `watchdog` | One | Ends the process when its disk hangs or its files are deleted |
@@ -29,6 +30,7 @@ mod readers;
 mod reports;
 mod revert;
 mod server;
+mod vacated;
 mod watchdog;
 
 use std::ffi::OsString;

@@ -105,6 +105,15 @@ impl Sessions {
         spawn(&self.0, &[VOLUME_FLAG.as_ref(), dir.as_os_str(), user.unwrap_or_default().as_ref(), room.as_ref()])
     }
 
+    /// Like [`Sessions::copy_volume`], for the restore of an unused block volume. It may delete the present data to make
+    /// room, because the snapshot with this number has that data.
+    #[doc(hidden)]
+    pub fn overwrite_volume(&self, id: VolumeId, name: &str, snapshot: u64) -> io::Result<UnixStream> {
+        let dir = self.0.volumes.around(id, name)?;
+        let snapshot = snapshot.to_string();
+        spawn(&self.0, &[VOLUME_FLAG.as_ref(), dir.as_os_str(), "".as_ref(), "".as_ref(), snapshot.as_ref()])
+    }
+
     /// Starts a process that serves one read of an open snapshot, and returns a connection to it.
     #[doc(hidden)]
     pub fn copy_snapshot(&self, root: &std::path::Path) -> io::Result<UnixStream> {

@@ -201,12 +201,14 @@ fn head(metadata: &fs::Metadata) -> Header {
 }
 
 /// Extracts an archive into the directory `path`. If `path` is not a directory but its parent is, the archive's single
-/// top-level entry is renamed to `path`. It fails once the entries take more than `room` bytes of disk.
+/// top-level entry is renamed to `path`. It fails once the entries take more than `room` bytes of disk. It calls
+/// `make_room` before it extracts each frame.
 pub fn write(
     root: &File,
     path: &str,
     owners: Owners,
     mut room: Option<u64>,
+    make_room: &mut dyn FnMut() -> io::Result<()>,
     connection: &mut Connection,
 ) -> Result<(), Failed> {
     let (parent, name) = place(path)?;
@@ -232,7 +234,8 @@ pub fn write(
         let target = || dir.join(&inner).components().collect::<PathBuf>();
         Ok((!inner.as_os_str().is_empty()).then(target))
     };
-    let mut archive = FrameReader { connection, held: Vec::new(), at: 0, ended: false, read_past_end: false };
+    let mut archive =
+        FrameReader { connection, make_room, held: Vec::new(), at: 0, ended: false, read_past_end: false };
     let mut dated = Vec::new();
     tar_entries::read_sparse(&mut archive, |member, map, content| {
         let Some(to) = target(&member.path)? else {
@@ -458,6 +461,7 @@ impl Write for FrameWriter<'_> {
 /// Reads bytes from `Input` frames.
 struct FrameReader<'a> {
     connection: &'a mut Connection,
+    make_room: &'a mut dyn FnMut() -> io::Result<()>,
     held: Vec<u8>,
     at: usize,
     ended: bool,
@@ -469,7 +473,10 @@ impl Read for FrameReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.at == self.held.len() && !self.ended {
             match self.connection.receive()? {
-                Received::Frame(Frame::Input(bytes)) => (self.held, self.at) = (bytes, 0),
+                Received::Frame(Frame::Input(bytes)) => {
+                    (self.make_room)()?;
+                    (self.held, self.at) = (bytes, 0);
+                }
                 Received::Frame(Frame::InputEnd) => self.ended = true,
                 Received::Frame(_) => {
                     return Err(io::Error::other("received an unexpected frame instead of archive data"));

@@ -69,7 +69,8 @@ pub fn enter_main(mut args: impl Iterator<Item = OsString>) -> ! {
         (true, Some(dir)) => {
             let user = args.next().unwrap_or_default();
             let room = args.next().and_then(|room| room.to_str()?.parse().ok());
-            volume::serve(dir.as_ref(), &user.to_string_lossy(), room, &mut connection)
+            let fallback = args.next().and_then(|snapshot| snapshot.to_str()?.parse().ok());
+            volume::serve(dir.as_ref(), &user.to_string_lossy(), volume::Space { room, fallback }, &mut connection)
         }
         (_, Some(snapshot)) if dir == SNAPSHOT_FLAG => volume::serve_snapshot(snapshot.as_ref(), &mut connection),
         (_, flag) => serve(&TaskDir::at(dir), flag.is_some_and(|flag| flag == CHECK_FLAG), &mut connection),
@@ -104,7 +105,7 @@ fn serve(dir: &TaskDir, is_check: bool, connection: &mut Connection) -> Result<i
         Open::Read { path } => copy::read(&entered.files()?, &path, connection).map(|()| 0),
         Open::Write { path, kept } => {
             let owners = if kept { Owners::Kept } else { Owners::Root };
-            copy::write(&entered.files()?, &path, owners, None, connection).map(|()| 0)
+            copy::write(&entered.files()?, &path, owners, None, &mut || Ok(()), connection).map(|()| 0)
         }
         Open::Attach { .. } => {
             Err(failed(ErrorCode::Invalid, "attach sessions are served by the task's shim, not by rialtod enter"))

@@ -1,7 +1,8 @@
 //! Backs up and restores a volume as a tar archive, without entering a container.
 //!
 //! A backup includes the owners and permissions of the files and of the volume itself. A restore replaces the whole
-//! content once the complete archive has arrived.
+//! content once the complete archive has arrived. A block volume that cannot hold both contents loses the old one
+//! earlier; see [`vacated`].
 
 use std::fs::{self, File};
 use std::io;
@@ -10,10 +11,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use nix::sys::statvfs::statvfs;
 use nix::unistd::syncfs;
 use rialto_data::api::ErrorCode;
 use rialto_data::api::session::{Failed, Frame, Open};
 use rialto_node_base::sys::tree_size::tree_size;
+use rialto_node_base::vacated;
 use rialto_node_task::volumes::{DATA, RESTORING, lock_restore};
 use rialto_node_task::{mounts, presence, snapshots};
 use rialto_storage::unless_absent;
@@ -25,10 +28,22 @@ use super::{broken, failed};
 /// How long a restore waits for the shim of a task that has ended to release the volume, and the pause between attempts.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 const RELEASE_PAUSE: Duration = Duration::from_millis(50);
+/// A restore takes the space of the old data once less than this part of a block volume is free. That is long before
+/// a frame of the archive could fill the volume, and before the volume would grow by itself.
+const FREE_SHARE_MIN: u64 = 4;
+
+/// The space that a restore may use.
+#[derive(Clone, Copy)]
+pub struct Space {
+    /// The bytes by which it may grow the volume.
+    pub room: Option<u64>,
+    /// The number of a block volume's snapshot with the present data. The restore may then take the space of that data.
+    pub fallback: Option<u64>,
+}
 
 /// Serves one backup or restore. `volume` is the directory that contains `data`. `user` is the task that uses the
-/// volume, if the daemon knows one. A restore may grow the volume by `room` bytes.
-pub fn serve(volume: &Path, user: &str, room: Option<u64>, connection: &mut Connection) -> Result<i32, Failed> {
+/// volume, if the daemon knows one.
+pub fn serve(volume: &Path, user: &str, space: Space, connection: &mut Connection) -> Result<i32, Failed> {
     let invalid = |message: String| failed(ErrorCode::Invalid, message);
     match connection.receive_first() {
         Ok(Frame::Open(Open::Read { path })) if path == "/" => {
@@ -38,7 +53,7 @@ pub fn serve(volume: &Path, user: &str, room: Option<u64>, connection: &mut Conn
             let data = File::open(volume.join(DATA)).map_err(broken("cannot access the volume"))?;
             copy::read_whole(&data, connection, || require_current(volume, &data))?;
         }
-        Ok(Frame::Open(Open::Write { path, .. })) if path == "/" => restore(volume, user, room, connection)?,
+        Ok(Frame::Open(Open::Write { path, .. })) if path == "/" => restore(volume, user, space, connection)?,
         Ok(_) => return Err(invalid("a volume can only be read or written as a whole; use the path /".into())),
         Err(error) => return Err(invalid(error.to_string())),
     }
@@ -68,8 +83,8 @@ fn require_current(volume: &Path, data: &File) -> Result<(), Failed> {
 }
 
 /// Extracts the archive next to the volume's data and swaps the two atomically. An earlier failure leaves the volume
-/// unchanged.
-fn restore(volume: &Path, user: &str, room: Option<u64>, connection: &mut Connection) -> Result<(), Failed> {
+/// unchanged, or vacated.
+fn restore(volume: &Path, user: &str, space: Space, connection: &mut Connection) -> Result<(), Failed> {
     let wrong = broken("cannot access the volume");
     let busy = || {
         failed(
@@ -84,17 +99,28 @@ fn restore(volume: &Path, user: &str, room: Option<u64>, connection: &mut Connec
     };
     // Check now, so that the archive is not uploaded in vain.
     let began = Instant::now();
-    while mounts::alone(volume).map_err(&wrong)?.is_none() {
+    let unused = loop {
+        if let Some(unused) = mounts::alone(volume).map_err(&wrong)? {
+            break unused;
+        }
         if !user.is_empty() || began.elapsed() > RELEASE_TIMEOUT {
             return Err(in_use());
         }
         std::thread::sleep(RELEASE_PAUSE);
-    }
+    };
+    // A return to the snapshot would lose the writes of a task that starts meanwhile, so such a task must wait.
+    let held = space.fallback.is_some().then_some(unused);
+
     let staging = volume.join(RESTORING);
     mounts::clear(&staging).map_err(&wrong)?;
-    let restored = unpack(volume, &staging, room, connection).and_then(|()| {
-        let _held = mounts::alone(volume).map_err(&wrong)?.ok_or_else(in_use)?;
+    let restored = unpack(volume, &staging, space, connection).and_then(|()| {
+        let _held = match held {
+            Some(held) => held,
+            None => mounts::alone(volume).map_err(&wrong)?.ok_or_else(in_use)?,
+        };
         swap(volume, &staging).map_err(&wrong)?;
+        // A mark that stays has no meaning.
+        let _ = vacated::clear_marks(volume);
         let unkept = broken("the volume is restored, but its earlier data cannot be kept");
         unless_absent(snapshots::keep_replaced(volume, &staging)).map(drop).map_err(unkept)
     });
@@ -103,16 +129,40 @@ fn restore(volume: &Path, user: &str, room: Option<u64>, connection: &mut Connec
     restored
 }
 
-fn unpack(volume: &Path, staging: &Path, room: Option<u64>, connection: &mut Connection) -> Result<(), Failed> {
+fn unpack(volume: &Path, staging: &Path, space: Space, connection: &mut Connection) -> Result<(), Failed> {
     let wrong = broken("cannot access the volume");
+    let old = File::open(volume.join(DATA));
+    let room = space.room.map(|room| room.saturating_add(tree_size(&volume.join(DATA)).map_or(0, |size| size.bytes)));
+
+    // The old data stays while there is room, because a failure then has nothing to take back.
+    let mut fallback = space.fallback;
+    let mut make_room = || -> io::Result<()> {
+        if let Some(snapshot) = fallback
+            && is_nearly_full(volume)?
+        {
+            fallback = None;
+            vacated::vacate(volume, snapshot)?;
+            // Deleted blocks become free when the journal is written.
+            syncfs(File::open(volume)?)?;
+        }
+        Ok(())
+    };
+    make_room().map_err(&wrong)?;
+
     fs::create_dir(staging).map_err(&wrong)?;
     // Keep the volume's own owner and mode, unless the archive has an entry for it or the data is missing.
     let new = File::open(staging).map_err(&wrong)?;
-    if let Ok(now) = File::open(volume.join(DATA)) {
-        mounts::set_metadata(&now, None, &new).map_err(&wrong)?;
+    if let Ok(old) = old {
+        mounts::set_metadata(&old, None, &new).map_err(&wrong)?;
     }
-    let replaced = || tree_size(&volume.join(DATA)).map_or(0, |size| size.bytes);
-    copy::write(&new, "/", Owners::Volume, room.map(|room| room.saturating_add(replaced())), connection)
+    copy::write(&new, "/", Owners::Volume, room, &mut make_room, connection)
+}
+
+fn is_nearly_full(volume: &Path) -> io::Result<bool> {
+    let found = statvfs(volume)?;
+    let lacks_blocks = found.blocks_available() < found.blocks() / FREE_SHARE_MIN;
+    let lacks_inodes = found.files_available() < found.files() / FREE_SHARE_MIN;
+    Ok(lacks_blocks || lacks_inodes)
 }
 
 fn swap(volume: &Path, staging: &Path) -> io::Result<()> {

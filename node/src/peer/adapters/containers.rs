@@ -57,6 +57,10 @@ impl api::Containers for ContainersForApi {
         .boxed()
     }
 
+    fn overwrite_volume(&self, volume: &Volume, snapshot: u64) -> io::Result<Box<dyn Duplex>> {
+        Ok(Box::new(self.sessions()?.overwrite_volume(volume.id, &volume.name, snapshot)?))
+    }
+
     fn copy_snapshot(&self, root: &std::path::Path) -> io::Result<Box<dyn Duplex>> {
         Ok(Box::new(self.sessions()?.copy_snapshot(root)?))
     }

@@ -132,7 +132,10 @@ impl Scheduler {
     ) -> Option<u64> {
         let (now, id, snapshots) = (wall_ms(), duty.volume.id, self.snapshots.clone());
         let old = duty.policy.iter().flat_map(|policy| expired(policy, listed, now));
-        let has_lapsed = |snapshot: &Snapshot| lapses_at(snapshot).is_some_and(|at| at <= now);
+        // After an interrupted restore, the replaced data may be all that a volume has until it is mounted.
+        let earliest_lapse = if snapshots.is_unmounted(id) { now + DELETE_AGAIN_MS } else { 0 };
+        let lapse_time = |snapshot: &Snapshot| lapses_at(snapshot).map(|at| at.max(earliest_lapse));
+        let has_lapsed = |snapshot: &Snapshot| lapse_time(snapshot).is_some_and(|at| at <= now);
         let leftovers = listed.iter().filter(|snapshot| snapshots.is_leftover(snapshot) || has_lapsed(snapshot));
         let doomed: Vec<String> = old.chain(leftovers).map(|snapshot| snapshot.id.clone()).collect();
         let delete_at = self.memories.get(&id).map_or(0, |memory| memory.delete_at).min(now + DELETE_AGAIN_MS);
@@ -148,7 +151,7 @@ impl Scheduler {
             let (handle, volume) = (self.cx.handle.clone(), duty.volume.clone());
             self.jobs.spawn(async move { (id, Outcome::Taken(take(&snapshots, &handle, &volume).await)) });
         } else {
-            let lapses = listed.iter().filter_map(lapses_at).filter(|at| *at > now);
+            let lapses = listed.iter().filter_map(lapse_time).filter(|at| *at > now);
             return lapses.chain(delete_at).chain(take_at).min();
         }
         self.busy.insert(id);
