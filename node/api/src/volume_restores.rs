@@ -5,6 +5,7 @@
 
 pub(crate) mod from;
 mod revert;
+pub(crate) mod room;
 
 use std::future::pending;
 use std::io;

@@ -93,6 +93,13 @@ impl View<'_> {
         Some(&block.copy(&block.primary())?.report)
     }
 
+    /// The bytes that the files of a block volume can take.
+    pub fn block_capacity(&self, id: VolumeId) -> Option<u64> {
+        let report = self.primary_report(id)?;
+        // The process of an older version does not measure its file system.
+        [report.room.bytes, report.size].into_iter().find(|bytes| *bytes > 0)
+    }
+
     /// All snapshots of a volume, oldest first.
     fn all_snapshots(&self, id: VolumeId) -> Vec<Snapshot> {
         match self.primary_report(id) {

@@ -179,6 +179,9 @@ impl Plan {
             checks.push(find(backup));
         }
         self.at_named = try_join_all(checks).await?.into_iter().flatten().collect();
+        for (volume, from) in &self.volumes {
+            crate::volume_restores::room::check(api, volume, from, self.place_of(volume), None).await?;
+        }
         Ok(())
     }
 

@@ -1,0 +1,229 @@
+//! Finds out, before anything changes, whether the restore of a volume fits and whether it can be undone.
+
+use axum::body::to_bytes;
+use rialto_protocol::api::{Envelope, ErrorCode, VolumeRow};
+use rialto_protocol::base::ids::VolumeId;
+use rialto_protocol::model::format::amount;
+use rialto_protocol::model::namespace::cli_for;
+use rialto_protocol::model::resources::DISK_BYTES;
+use rialto_protocol::model::snapshots::is_snapshot_id;
+use rialto_protocol::view::View;
+use rialto_recovery::api::LATEST;
+
+use crate::http::error::Problem;
+use crate::http::extract::{Options, Segment};
+use crate::http::principal::Identity;
+use crate::volume_backups::{Place, listing};
+use crate::volume_snapshots::find_snapshot;
+use crate::{Shared, volumes};
+
+/// The maximum size of the response that describes one volume.
+const ROW_BYTES_MAX: usize = 1 << 20;
+
+/// The data that a restore writes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Content {
+    /// An estimate. That of a backup counts holes and every hard link.
+    bytes: u64,
+    /// The volume that had the data.
+    origin: Option<VolumeId>,
+    is_snapshot: bool,
+}
+
+/// Where a restore writes. All amounts are in bytes.
+#[derive(Clone, Debug, Default)]
+struct Destination {
+    machine: String,
+    /// `None` if the restore creates the volume.
+    existing: Option<VolumeId>,
+    /// The machine of the volume that a new one replaces.
+    released_on: Option<String>,
+    is_block: bool,
+    /// What the volume can hold, if it is or becomes a block volume.
+    capacity: Option<u64>,
+    /// The size of the present data of a plain volume, if it was measured.
+    present: Option<u64>,
+    free_disk: Option<u64>,
+    /// What the namespace's disk limit leaves.
+    quota: Option<u64>,
+}
+
+/// The limit that a restore would exceed, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Shortage {
+    Volume(u64),
+    Disk(u64),
+    Quota(u64),
+}
+
+/// Fails if the backup or snapshot `from` cannot fit into `volume`. Returns the reason if it fits, but the present data
+/// cannot be kept for an undo. `size` is that of the block volume in the revision that will run.
+pub(crate) async fn check(
+    api: &Shared,
+    volume: &str,
+    from: &str,
+    place: Option<&crate::volume_backups::Place>,
+    size: Option<u64>,
+) -> Result<Option<String>, Problem> {
+    let content = content(api, volume, from, place).await?;
+    let name = volume.to_string();
+    let mut destination = api.read(move |view| destination(view, &name, size)).await??;
+    if destination.quota.is_some() && destination.existing.is_some() && !destination.is_block {
+        destination.present = measure(api, volume).await;
+    }
+
+    let Some(shortage) = shortage(content, &destination) else { return Ok(undo_blocker(content, &destination)) };
+    let shown = |bytes| amount(DISK_BYTES, bytes);
+    let (limit, remedy) = match shortage {
+        Shortage::Volume(bytes) => (format!("its size leaves space for {}", shown(bytes)), "raise its `size`"),
+        Shortage::Disk(bytes) => {
+            (format!("{} has {} of free disk space", destination.machine, shown(bytes)), "free some space there")
+        }
+        Shortage::Quota(bytes) => (
+            format!("the namespace's disk limit leaves space for {}", shown(bytes)),
+            "remove volumes or images, or have the limit raised",
+        ),
+    };
+    let message = format!("volume {volume} needs space for about {}, but {limit}", shown(content.bytes));
+    let cli = cli_for(api.namespace());
+    let hint = format!("{remedy}; sparse files may need less, and `{cli} volume restore` tries without this check");
+    Err(Problem::new(ErrorCode::Conflict, message).hint(hint))
+}
+
+async fn content(api: &Shared, volume: &str, from: &str, place: Option<&Place>) -> Result<Content, Problem> {
+    if is_snapshot_id(from) {
+        let found = find_snapshot(api, from, Some(volume)).await?;
+        let origin = (!found.is_superseded_copy).then_some(found.at.volume.id);
+        return Ok(Content { bytes: found.content_bytes, origin, is_snapshot: true });
+    }
+
+    let backups = listing(api, volume, place).await?.backups;
+    let backup = backups.iter().rfind(|backup| from == LATEST || backup.id == from);
+    let backup = backup.ok_or_else(|| Problem::not_found(format!("backup {from} of volume {volume}")))?;
+
+    // Older versions of restic do not record the size. That of the last backup is then the best estimate.
+    let name = volume.to_string();
+    let last = api.read(move |view| view.backup_source(&name)?.last).await?;
+    let bytes = backup.bytes.or(last.map(|(_, bytes)| bytes)).unwrap_or(0);
+    Ok(Content { bytes, origin: backup.volume_id.as_deref().and_then(VolumeId::from_hex), is_snapshot: false })
+}
+
+fn destination(view: View<'_>, volume: &str, size: Option<u64>) -> Result<Destination, Problem> {
+    let plan = view.plan_restore(volume, None)?;
+    let existing = plan.existing.map(|volume| volume.id);
+    let is_block = existing.is_some_and(|id| view.is_block_volume(&id));
+    Ok(Destination {
+        machine: plan.machine,
+        existing,
+        released_on: match existing {
+            Some(_) => None,
+            None => view.volume(volume, None).ok().map(|at| at.machine),
+        },
+        is_block,
+        // A block volume never shrinks, and a new size takes effect only after the restore.
+        capacity: match existing {
+            Some(id) if is_block => view.block_capacity(id),
+            _ => size,
+        },
+        present: None,
+        free_disk: view.free_disk_of(&plan.peer),
+        quota: view.disk_room(),
+    })
+}
+
+/// Asks the volume's machine for the size of its data. That gives up on a volume with very many files.
+async fn measure(api: &Shared, volume: &str) -> Option<u64> {
+    let options = Options(volumes::VolumeOptions::default());
+    let response = volumes::one(api.clone(), Identity::Token, Segment(volume.into()), options).await.ok()?;
+    let body = to_bytes(response.into_body(), ROW_BYTES_MAX).await.ok()?;
+    serde_json::from_slice::<Envelope<VolumeRow>>(&body).ok()?.data.bytes
+}
+
+fn shortage(content: Content, to: &Destination) -> Option<Shortage> {
+    // The volume has held this data before, whatever the estimate says.
+    let has_fitted = to.is_block && content.origin == to.existing;
+    if has_fitted && content.is_snapshot {
+        return None;
+    }
+
+    let mut bytes = content.bytes;
+    match to.capacity {
+        Some(capacity) if has_fitted => bytes = bytes.min(capacity),
+        Some(capacity) if bytes > capacity => return Some(Shortage::Volume(capacity)),
+        _ => {}
+    }
+
+    // The old data keeps its disk space: in a snapshot, or at least until the new data is complete.
+    if let Some(free) = to.free_disk
+        && bytes > free
+    {
+        return Some(Shortage::Disk(free));
+    }
+
+    // The size of a block volume counts against the limit already.
+    if let Some(quota) = to.quota
+        && !to.is_block
+    {
+        let allowed = quota.saturating_add(replaced_bytes(content, to));
+        return (bytes > allowed).then_some(Shortage::Quota(allowed));
+    }
+    None
+}
+
+/// The size of the data that the restore of a plain volume replaces. Without a measurement, it resembles the new data.
+fn replaced_bytes(content: Content, to: &Destination) -> u64 {
+    if to.existing.is_some() { to.present.unwrap_or(content.bytes) } else { 0 }
+}
+
+/// Why the present data cannot be kept.
+fn undo_blocker(content: Content, to: &Destination) -> Option<String> {
+    if let Some(machine) = &to.released_on {
+        return Some(format!("its present data on {machine} is unavailable"));
+    }
+    let quota = to.quota?;
+    let is_over_limit = if to.is_block { quota == 0 } else { replaced_bytes(content, to) > quota };
+    is_over_limit.then(|| "its present data cannot stay under the namespace's disk limit".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OWN: Option<VolumeId> = Some(VolumeId([1; 16]));
+
+    fn backup(bytes: u64, origin: Option<VolumeId>) -> Content {
+        Content { bytes, origin, is_snapshot: false }
+    }
+
+    #[test]
+    fn a_block_volume_needs_space_for_the_new_data_only() {
+        let block = Destination { existing: OWN, is_block: true, capacity: Some(100), ..Destination::default() };
+        assert_eq!(shortage(backup(90, None), &block), None);
+        assert_eq!(shortage(backup(101, None), &block), Some(Shortage::Volume(100)));
+        assert_eq!(shortage(backup(900, OWN), &block), None, "it has held these sparse files");
+
+        let crowded = Destination { free_disk: Some(50), quota: Some(0), ..block };
+        assert_eq!(shortage(backup(90, OWN), &crowded), Some(Shortage::Disk(50)));
+        assert_eq!(shortage(Content { is_snapshot: true, ..backup(90, OWN) }, &crowded), None);
+        assert_eq!(shortage(backup(40, OWN), &crowded), None);
+        assert!(undo_blocker(backup(40, OWN), &crowded).is_some());
+    }
+
+    #[test]
+    fn a_plain_volume_may_use_the_quota_of_the_data_that_it_replaces() {
+        let plain = Destination { existing: OWN, present: Some(60), quota: Some(30), ..Destination::default() };
+        assert_eq!(shortage(backup(90, OWN), &plain), None);
+        assert_eq!(shortage(backup(91, OWN), &plain), Some(Shortage::Quota(90)));
+        assert!(undo_blocker(backup(1, OWN), &plain).is_some());
+        assert_eq!(undo_blocker(backup(1, OWN), &Destination { quota: Some(60), ..plain }), None);
+    }
+
+    #[test]
+    fn a_new_volume_has_no_undo_if_it_replaces_another() {
+        let new = Destination { capacity: Some(100), quota: Some(80), ..Destination::default() };
+        assert_eq!(shortage(backup(101, None), &new), Some(Shortage::Volume(100)));
+        assert_eq!(shortage(backup(81, None), &new), Some(Shortage::Quota(80)));
+        assert_eq!(undo_blocker(backup(1, None), &new), None);
+        assert!(undo_blocker(backup(1, None), &Destination { released_on: Some("m2".into()), ..new }).is_some());
+    }
+}
