@@ -1,6 +1,6 @@
 //! Turns an app into the copy that a drill runs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_data::model::attachment::DEFAULT_NETWORK;
 use rialto_data::model::drill::DrillMark;
@@ -30,9 +30,16 @@ pub struct Isolated {
 pub fn isolate(original: &AppSpec, mark: &DrillMark, priority: i32) -> Isolated {
     let mut spec = crate::started(original);
     let mut omitted = Vec::new();
+
+    // A scheduled service runs no task, as after a restore. It stays, because it declares volumes.
     let is_scheduled = |name: &String| original.services.get(name).is_some_and(|one| one.schedule.is_some());
-    spec.services
-        .retain(|name, one| !is_scheduled(name) && !one.container.network.shared_with.iter().any(is_scheduled));
+    for (name, service) in &mut spec.services {
+        if is_scheduled(name) || service.container.network.shared_with.iter().any(is_scheduled) {
+            service.schedule = None;
+            service.replicas = 0;
+        }
+    }
+
     let with_own_data = spec.services.iter().filter(|(_, service)| service.container.mounts.has_per_replica());
     let numbered: BTreeSet<String> =
         with_own_data.map(|(name, service)| service.sidecar_of().unwrap_or(name).to_string()).collect();
@@ -44,7 +51,10 @@ pub fn isolate(original: &AppSpec, mark: &DrillMark, priority: i32) -> Isolated 
             service.mode = Mode::Replicated;
         }
         service.priority = priority;
-        omitted.extend(leave_host(service).into_iter().map(|what| format!("{what} of {name}")));
+        let removed = leave_host(service);
+        if service.replicas > 0 {
+            omitted.extend(removed.into_iter().map(|what| format!("{what} of {name}")));
+        }
         leave_networks(service);
         leave_cluster(service, mark);
         keep_kind(service, &original.services[name]);
@@ -52,6 +62,49 @@ pub fn isolate(original: &AppSpec, mark: &DrillMark, priority: i32) -> Isolated 
     spec.size_sidecars();
     spec.forget_evident_jobs();
     Isolated { spec: spec.with_servers_marked(), omitted }
+}
+
+/// Starts the stopped services that a drill needs: those with a command of the drill, the service `named`, and those that
+/// a running service needs.
+#[doc(hidden)]
+pub fn with_needed_services(original: &AppSpec, named: Option<&str>) -> AppSpec {
+    let mut spec = crate::started(original);
+    let mut queue = Vec::new();
+    for (name, service) in &spec.services {
+        let policy = service.options().drill.as_ref();
+        let has_command = policy.is_some_and(|policy| !policy.command.is_empty() || !policy.load.is_empty());
+        if has_command || named == Some(name) || (service.replicas > 0 && service.schedule.is_none()) {
+            queue.push(name.clone());
+        }
+    }
+
+    let mut seen = BTreeSet::new();
+    while let Some(name) = queue.pop() {
+        let Some(service) = spec.services.get_mut(&name) else { continue };
+        if seen.insert(name) {
+            service.replicas = service.replicas.max(1);
+            queue.extend(service.depends_on.keys().chain(&service.container.network.shared_with).cloned());
+        }
+    }
+    spec.size_sidecars();
+    spec
+}
+
+/// Makes some volumes of a copy block volumes of these sizes, in bytes. One copy of each shows whether a backup fits.
+#[doc(hidden)]
+pub fn declare_blocks(spec: &mut AppSpec, sizes: &BTreeMap<Named, u64>) {
+    for service in spec.services.values_mut() {
+        let mut options = service.options().clone();
+        let mounts = &mut service.container.mounts;
+        for mount in &mounts.volumes {
+            let Some(size) = mount.name.as_ref().and_then(|name| sizes.get(name)) else { continue };
+            let mut volume = options.volume(&mount.path);
+            volume.copies = 1;
+            options.set_volume(&mount.path, volume);
+            mounts.sizes.insert(mount.path.clone(), *size);
+        }
+        service.set_options(options);
+    }
 }
 
 /// Keeps a server a server and a job a job. The drill waits for the end of each job, and the copy has lost the ports,
@@ -134,7 +187,7 @@ fn leave_cluster(service: &mut ServiceSpec, mark: &DrillMark) {
         options.set_volume(&volume.path, without_backups);
     }
     service.set_options(options);
-    // The data takes what it needs. A reservation could keep a mirror of the original from growing.
+    // A reservation could keep a mirror of the original from growing. `declare_blocks` adds those that cannot.
     service.container.mounts.sizes.clear();
     for shipped in &mut service.container.mounts.shipped {
         shipped.app = Some(mark.app.clone());
@@ -202,7 +255,8 @@ mod tests {
             },
             "mail": {"image": "web", "replicas": 1, "restart": "no", "schedule": {"cron": "@daily"}},
         }));
-        assert_eq!(Vec::from_iter(copy.spec.services.keys()), ["web"]);
+        let mail = &copy.spec.services["mail"];
+        assert!(mail.replicas == 0 && mail.schedule.is_none());
         let web = &copy.spec.services["web"];
         assert_eq!((web.replicas, web.priority, web.api), (1, -7, None));
         assert!(web.container.asks().is_empty() && web.container.network.internal && web.ingress().next().is_none());
@@ -216,6 +270,37 @@ mod tests {
         assert_eq!(copy.omitted, ["the bind mount /srv of web", "the privileges of web", "the host network of web"]);
         assert_eq!((web.container.fault(), copy.spec.network_fault(web)), (None, None));
         assert_eq!(copy.spec.drill_mark().unwrap().app, "shop");
+    }
+
+    #[test]
+    fn a_volume_of_a_scheduled_service_keeps_its_kind_and_gets_no_backups() {
+        let volumes = json!({"mounts": {"volumes": [{"path": "/r", "name": {"own": "reports"}}]}});
+        let mut copy = copy_of(json!({
+            "nightly": {"image": "a", "replicas": 1, "restart": "no", "schedule": {"cron": "@daily"}, "container": volumes},
+        }));
+        declare_blocks(&mut copy.spec, &[(Named::Own("reports".into()), 128 << 20)].into());
+
+        let nightly = &copy.spec.services["nightly"];
+        let volume = nightly.options().volume("/r");
+        assert_eq!((nightly.replicas, volume.copies, nightly.container.mounts.sizes["/r"]), (0, 1, 128 << 20));
+        assert!(volume.backup.unwrap().disabled);
+    }
+
+    #[test]
+    fn only_the_stopped_services_that_a_drill_needs_start() {
+        let services = json!({
+            "web": {"image": "a", "replicas": 2, "depends_on": {"api": "service_started"}},
+            "api": {"image": "a", "replicas": 0, "depends_on": {"cache": "service_started"}},
+            "cache": {"image": "a", "replicas": 0},
+            "db": {"image": "a", "replicas": 0, "metadata": {"options": {"drill": {"command": ["true"]}}}},
+            "named": {"image": "a", "replicas": 0},
+            "tools": {"image": "a", "replicas": 0},
+        });
+        let original: AppSpec = serde_json::from_value(json!({ "services": services })).unwrap();
+
+        let spec = with_needed_services(&original, Some("named"));
+        let replicas: Vec<_> = spec.services.iter().map(|(name, service)| (name.as_str(), service.replicas)).collect();
+        assert_eq!(replicas, [("api", 1), ("cache", 1), ("db", 1), ("named", 1), ("tools", 0), ("web", 2)]);
     }
 
     #[test]

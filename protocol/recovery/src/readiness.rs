@@ -14,6 +14,21 @@ pub fn timeout_ms(spec: &AppSpec) -> u64 {
     stated.unwrap_or(TIMEOUT_MS.saturating_add(start_ms))
 }
 
+/// The jobs whose end a drill awaits. A service that is only presumed to be a job need not end if it is stopped, if the
+/// live app runs it now, or if the drill's command is for it. `live` are the tasks of the live app.
+#[doc(hidden)]
+pub fn awaited_jobs(spec: &AppSpec, live: &[TaskRow], named: Option<&str>) -> Vec<String> {
+    let mut jobs = Vec::new();
+    for (name, service) in spec.services.iter().filter(|(_, service)| service.is_batch()) {
+        let is_running = live.iter().any(|row| row.service == *name && row.state == "running");
+        let may_last = is_running || service.replicas == 0 || named == Some(name);
+        if !(may_last && spec.is_presumed_job(name)) {
+            jobs.push(name.clone());
+        }
+    }
+    jobs
+}
+
 /// Describes a job that has failed for good. Waiting cannot help then.
 pub fn failed_job(rows: &[TaskRow]) -> Option<String> {
     let job = present(rows).into_values().find(|row| row.done && row.exit_code != Some(0))?;
@@ -71,6 +86,21 @@ mod tests {
         assert_eq!(obstacle(&rows).unwrap(), "db exited with code 1");
         assert_eq!(obstacle(&[waiting]).unwrap(), "api is pending (waiting for db)");
         assert_eq!((obstacle(&rows[2..]), failed_job(&rows)), (None, None));
+    }
+
+    #[test]
+    fn a_drill_does_not_await_the_end_of_a_worker_without_a_port() {
+        let services = json!({
+            "import": {"image": "a", "replicas": 1, "restart": "no"},
+            "migrate": {"image": "a", "replicas": 1, "restart": "no"},
+            "web": {"image": "a", "replicas": 1, "depends_on": {"migrate": "service_completed_successfully"}},
+            "worker": {"image": "a", "replicas": 1, "restart": "on-failure"},
+        });
+        let spec: AppSpec = serde_json::from_value(json!({ "services": services })).unwrap();
+        let live = [row("migrate", "running", json!({})), row("worker", "running", json!({}))];
+
+        assert_eq!(awaited_jobs(&spec, &live, None), ["import", "migrate"]);
+        assert_eq!(awaited_jobs(&spec, &[], Some("import")), ["migrate", "worker"]);
     }
 
     #[test]

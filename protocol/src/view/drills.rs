@@ -8,7 +8,7 @@ use crate::api::{DrillStatus, VolumeBackupStatus};
 use crate::base::ids::{AppId, PeerId};
 use crate::base::time::rfc3339;
 use crate::model::AppSpec;
-use crate::model::drill::DrillReport;
+use crate::model::drill::{DrillReport, DrillRun};
 use crate::model::namespace::cli_for;
 use crate::steward::cron::{LATE_MS, next_run};
 use crate::wire::PROTOCOL_TRUST;
@@ -31,12 +31,23 @@ pub struct DrillDuties {
     pub stale: Vec<(String, String)>,
 }
 
+/// A drill that a machine has reported without an end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RunningDrill {
+    pub peer: PeerId,
+    pub machine: String,
+    pub started_at: u64,
+    /// See [`DrillRun::subject`]. `None` if the peer is too old to report it.
+    pub subject: Option<String>,
+}
+
 /// The reports of all machines about one app. Times are in ms since the Unix epoch.
 #[derive(Default)]
 struct History {
     passed: Option<(u64, u64)>,
     failed: Option<(u64, String)>,
     running_on: Option<PeerId>,
+    latest: Option<DrillRun>,
 }
 
 impl View<'_> {
@@ -50,12 +61,17 @@ impl View<'_> {
         // A time from a clock that was ahead must not hide a later result.
         let is_past = |at: u64| at <= self.cluster_time().saturating_add(LATE_MS);
         for report in self.reports_of::<DrillReport>(&app.namespace, &app.name) {
-            let DrillReport { generation, running_since, passed, failed, .. } = report.value;
+            let DrillReport { generation, running_since, passed, failed, latest, .. } = report.value;
             if generation != app.generation {
                 continue;
             }
             history.passed = history.passed.max(passed.filter(|(at, _)| is_past(*at)));
             history.failed = history.failed.max(failed.filter(|(at, _)| is_past(*at)));
+            if let Some(run) = latest.filter(|run| is_past(run.started_at))
+                && history.latest.as_ref().is_none_or(|other| other.started_at < run.started_at)
+            {
+                history.latest = Some(run);
+            }
             if running_since.is_some() && self.is_up_now(&report.peer) {
                 history.running_on = Some(report.peer);
             }
@@ -97,10 +113,17 @@ impl View<'_> {
     fn status_of_drills(&self, app: &AppId, spec: &AppSpec) -> Option<DrillStatus> {
         let history = self.drill_history(app);
         let next_at = self.next_drill(app, spec, &history);
-        let History { passed, failed, running_on } = history;
-        if spec.drill_schedules().next().is_none() && passed.is_none() && failed.is_none() && running_on.is_none() {
+        let History { passed, failed, running_on, latest } = history;
+        let last_result_at = passed.map(|(at, _)| at).max(failed.as_ref().map(|(at, _)| *at));
+        let is_reported = last_result_at.is_some() || running_on.is_some() || latest.is_some();
+        if spec.drill_schedules().next().is_none() && !is_reported {
             return None;
         }
+
+        // An older peer may have run a later drill, of which it has reported only the result.
+        let latest = latest.filter(|run| Some(run.started_at) >= last_result_at);
+        let cancelled =
+            latest.as_ref().is_some_and(|run| run.ended_at.is_some() && Some(run.started_at) > last_result_at);
         let failed = failed.filter(|(failed_at, _)| passed.is_none_or(|(passed_at, _)| *failed_at > passed_at));
         Some(build!(DrillStatus {
             namespace: app.namespace.clone(),
@@ -110,6 +133,9 @@ impl View<'_> {
             took_ms: passed.map(|(_, took_ms)| took_ms),
             failed_at: failed.as_ref().map(|(at, _)| rfc3339(*at)),
             error: failed.map(|(_, error)| error),
+            ended_at: latest.as_ref().and_then(|run| run.ended_at).map(rfc3339),
+            asked_by: latest.map(|run| run.asked_by),
+            cancelled,
             running_on: running_on.map(|peer| self.name_of(&peer)),
             next_at: next_at.map(rfc3339),
         }))
@@ -184,6 +210,31 @@ impl View<'_> {
         let mut report = own.map(|report| report.value).unwrap_or_default();
         report.generation = generation;
         Some(report)
+    }
+
+    /// The drills of an app of the view's namespace that run on machines that are up.
+    pub fn running_drills(&self, name: &str) -> Vec<RunningDrill> {
+        let Some(app) = self.brain.state().app_named(self.namespace, name) else { return Vec::new() };
+        let mut running = Vec::new();
+        for report in self.reports_of::<DrillReport>(self.namespace, name) {
+            let Some(started_at) = report.value.running_since else { continue };
+            if report.value.generation == app.generation && self.is_up_now(&report.peer) {
+                let subject = report.value.latest.filter(|run| run.started_at == started_at).map(|run| run.subject);
+                running.push(RunningDrill {
+                    peer: report.peer,
+                    machine: self.name_of(&report.peer),
+                    started_at,
+                    subject,
+                });
+            }
+        }
+        running
+    }
+
+    /// See [`DrillReport::result_of`].
+    pub fn drill_result(&self, name: &str, drill: &RunningDrill) -> Option<Result<u64, String>> {
+        let mut reports = self.reports_of::<DrillReport>(self.namespace, name).into_iter();
+        reports.find(|report| report.peer == drill.peer)?.value.result_of(drill.started_at)
     }
 
     /// Whether a task of this machine with this address belongs to the copy of a drill.

@@ -8,7 +8,7 @@ use crate::api::{VolumeBackupStatus, VolumeRow};
 use crate::base::ids::{AppId, ClaimId, PeerId};
 use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
-use crate::brain::volumes;
+use crate::brain::{rules, volumes};
 use crate::membership::State;
 use crate::model::backup_record::BackupRecord;
 use crate::model::backup_target::Target;
@@ -99,7 +99,8 @@ impl View<'_> {
     }
 
     fn backup_settings(&self, stored: &str) -> Option<Settings> {
-        if !self.may_have_backups() {
+        // The namespace's default must not give the copy of a drill a repository, which nothing would delete.
+        if !self.may_have_backups() || rules::is_drill_volume(&self.brain.env, stored) {
             return None;
         }
 
@@ -413,15 +414,10 @@ impl View<'_> {
         must_be_here: bool,
     ) -> Result<(PeerId, String), String> {
         let (index, me) = (self.brain.index(), self.brain.me());
-        let is_usable = |peer: &PeerId, machine: &Machine| {
-            machine.executor == Executor::Container
-                && !machine.draining
-                && !self.has_departed(peer)
-                && self.brain.members().state(peer) == State::Alive
-        };
         let machines = index.machines.iter();
-        let mut machines: Vec<_> =
-            machines.filter(|(peer, one)| if must_be_here { **peer == me } else { is_usable(peer, one) }).collect();
+        let mut machines: Vec<_> = machines
+            .filter(|(peer, one)| if must_be_here { **peer == me } else { self.can_run_restic(peer, one) })
+            .collect();
         machines.order_by_key(|(peer, machine)| (Some(machine.name.as_str()) != preferred, **peer != me));
         let refusal = |machine: &Machine| self.directory_refusal(self.namespace, machine, target, repository);
         match machines.iter().find(|(_, machine)| refusal(machine).is_none()) {
@@ -431,6 +427,37 @@ impl View<'_> {
                 .and_then(|(_, first)| refusal(first))
                 .unwrap_or_else(|| "no machine that is up can run restic".into())),
         }
+    }
+
+    fn can_run_restic(&self, peer: &PeerId, machine: &Machine) -> bool {
+        machine.executor == Executor::Container
+            && !machine.draining
+            && !self.has_departed(peer)
+            && self.brain.members().state(peer) == State::Alive
+    }
+
+    /// Chooses the machine on which a drill reads backups: another one than that which took the last, and this one if
+    /// possible. Returns its ID and name, or `None` if no other machine can run restic now.
+    ///
+    /// # Errors
+    ///
+    /// Explains what the other machines or the namespace must allow.
+    pub fn drill_reader(&self, source: &BackupSource) -> Result<Option<(PeerId, String)>, String> {
+        let me = self.brain.me();
+        let mut others: Vec<_> = self.brain.index().machines.iter().collect();
+        others.retain(|(peer, machine)| {
+            self.can_run_restic(peer, machine) && source.machine.as_ref() != Some(&machine.name)
+        });
+        others.order_by_key(|(peer, _)| **peer != me);
+
+        let mut first_refusal = None;
+        for (peer, machine) in others {
+            match self.directory_refusal(self.namespace, machine, &source.target, &source.repository) {
+                Some(refusal) => first_refusal = first_refusal.or(Some(refusal)),
+                None => return Ok(Some((*peer, machine.name.clone()))),
+            }
+        }
+        first_refusal.map_or(Ok(None), Err)
     }
 
     /// Why a task of a namespace may not use a repository that is a directory of `machine`.

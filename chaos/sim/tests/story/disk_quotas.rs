@@ -1,6 +1,7 @@
 //! Disk quotas: the sizes of volumes, and tasks that write beyond their namespace's limit.
 
 use rialto_protocol::api::TaskRow;
+use rialto_protocol::model::drill::DrillMark;
 use rialto_protocol::model::namespace::Quota;
 use rialto_protocol::model::resources::DISK_BYTES;
 use rialto_protocol::model::volume::{Named, VolumeMount};
@@ -165,6 +166,31 @@ fn a_job_that_fills_its_layer_fails_and_a_slow_writer_continues() {
     let ended = rows(&cluster, "job", "exited");
     assert!(matches!(&ended[..], [row] if row.done && row.exit_code == Some(137)), "{ended:?}");
     assert_eq!((cluster.running("slow"), cluster.world.counts.containers), (1, 2));
+}
+
+#[test]
+fn a_drill_gives_way_at_the_limit_wherever_it_runs() {
+    for machines in [1, 3] {
+        let mut cluster = cluster(6, machines);
+        let mut written = Written::default();
+        cluster.set_quota("team", limit(400 * MIB));
+        let live = mounting(writing(10), Named::Own("data".into()));
+        let mut copy = ServiceSpec { restart: Restart::No, ..live.clone() };
+        let mut options = copy.container.options().clone();
+        options.drill = Some(DrillMark::new("shop", cluster.world.machines[0].id));
+        copy.container.set_options(options);
+        cluster.deploy_in("team", "shop", vec![("db", live)]);
+        cluster.deploy_in("team", "drill-1", vec![("db", copy)]);
+
+        // Only both together exceed the limit within this time.
+        assert!(write(&mut cluster, &mut written, 16_000) > 400 * MIB);
+        assert_eq!((cluster.running("shop"), cluster.running("drill-1"), cluster.world.counts.containers), (1, 0, 2));
+        let view = cluster.view(0).in_namespace("team");
+        assert!(view.drill_disk_excess().is_some() && view.disk_room() > Some(0));
+
+        write(&mut cluster, &mut written, 16_000);
+        assert_eq!(cluster.running("shop"), 0, "the limit still holds for the live app");
+    }
 }
 
 #[test]

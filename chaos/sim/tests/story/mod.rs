@@ -13,6 +13,7 @@ mod dispatch;
 mod disruption_budgets;
 mod dormancy;
 mod drains;
+mod drills;
 mod duties;
 mod failover;
 mod fair_share;

@@ -18,6 +18,14 @@ pub struct DrillStatus {
     /// The start of the latest drill and its error, if it failed.
     pub failed_at: Option<String>,
     pub error: Option<String>,
+    /// The user who asked for the latest drill, and its end. A scheduled drill has the user `drill service`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub asked_by: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended_at: Option<String>,
+    /// Whether the latest drill ended without a result, because its client disconnected.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cancelled: bool,
     /// The machine that runs a drill now.
     pub running_on: Option<String>,
     /// The start of the next scheduled drill. The first one waits until the app's volumes have backups.

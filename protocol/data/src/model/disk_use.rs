@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::codec::is_default;
 use crate::base::ids::{AppId, ClaimId, VolumeId};
 
 /// How often a machine stops a namespace's services for its disk limit before the namespace starts no task at all. Each
@@ -65,8 +66,11 @@ pub fn snapshots_id(volume: &VolumeId) -> VolumeId {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct DiskUse {
-    /// The namespace's volumes and writable layers on the record's machine.
+    /// The namespace's volumes and writable layers on the record's machine, apart from those of drills.
     pub bytes: u64,
+    /// The data of drills there. It counts only against drills, so a peer that ignores it stops no task because of it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub drill_bytes: u64,
     /// The services whose tasks that machine has stopped since the namespace was last within its limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stopped: Vec<StoppedService>,
@@ -75,7 +79,7 @@ pub struct DiskUse {
 impl DiskUse {
     /// Whether a record from another peer is within the bounds.
     pub fn is_valid(&self) -> bool {
-        self.bytes <= USE_BYTES_MAX && self.stopped.len() <= STOPS_MAX
+        self.bytes.max(self.drill_bytes) <= USE_BYTES_MAX && self.stopped.len() <= STOPS_MAX
     }
 }
 

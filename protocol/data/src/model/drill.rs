@@ -106,6 +106,37 @@ pub struct DrillReport {
     pub passed: Option<(u64, u64)>,
     /// The start of the last drill that failed, and the reason.
     pub failed: Option<(u64, String)>,
+    /// The drill that began last. Peers before protocol 6 do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub latest: Option<DrillRun>,
+}
+
+/// One drill. Its start identifies it among those of its machine and its app.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub struct DrillRun {
+    pub started_at: u64,
+    pub asked_by: String,
+    /// A hash of the backups, the revision and the commands that it tests.
+    pub subject: String,
+    /// `None` while it runs, and if its peer stopped.
+    pub ended_at: Option<u64>,
+}
+
+impl DrillReport {
+    /// The result of the drill that began at this time: how long it took in ms, or its error. `None` if it still runs,
+    /// was cancelled, or is no longer recorded.
+    #[doc(hidden)]
+    pub fn result_of(&self, started_at: u64) -> Option<Result<u64, String>> {
+        match (&self.passed, &self.failed) {
+            (Some((at, took_ms)), _) if *at == started_at => Some(Ok(*took_ms)),
+            (_, Some((at, error))) if *at == started_at => Some(Err(error.clone())),
+            _ => None,
+        }
+    }
 }
 
 impl Topic for DrillReport {

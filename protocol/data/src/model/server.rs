@@ -90,6 +90,13 @@ impl AppSpec {
         self.services.values().any(|other| other.depends_on.get(name) == Some(&Condition::ServiceCompletedSuccessfully))
     }
 
+    /// Whether the service `name` counts as a job only because nothing shows that it serves. It may never end.
+    #[doc(hidden)]
+    pub fn is_presumed_job(&self, name: &str) -> bool {
+        let service = self.services.get(name);
+        service.is_some_and(|service| service.is_batch() && !service.has_job_key()) && !self.awaits_completion_of(name)
+    }
+
     fn serves(&self, name: &str, service: &ServiceSpec) -> bool {
         if self.single_run || service.has_job_key() || self.awaits_completion_of(name) {
             return false;

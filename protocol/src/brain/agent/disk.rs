@@ -3,6 +3,9 @@
 //!
 //! A task is judged by what it has added since its namespace was last within the limit. One that only reads or deletes
 //! keeps running, so a tenant can clean up.
+//!
+//! A drill may use only what the rest of its namespace leaves. Its data therefore counts against no other task, and its
+//! tasks are killed as soon as all data together exceeds the limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +20,11 @@ use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::LocalClaim;
 use crate::model::ClaimState;
-use crate::model::disk_use::{DiskMeasurement, DiskUse, STOPS_MAX, StoppedService, cache_id, written_file_id};
+use crate::model::disk_use::{
+    DiskMeasurement, DiskTargets, DiskUse, STOPS_MAX, StoppedService, cache_id, snapshots_id, written_file_id,
+};
 use crate::model::format::amount;
+use crate::model::namespace::unqualify;
 use crate::model::resources::DISK_BYTES;
 use crate::model::volume_scan::anonymous_id;
 use crate::steward::array::anonymous_owner;
@@ -50,6 +56,8 @@ struct Earlier {
     volumes: BTreeMap<VolumeId, u64>,
     /// For each task, the size of its data beyond which it counts as growing.
     baselines: BTreeMap<ClaimId, u64>,
+    /// The data of drills, which the other fields leave out.
+    of_drills: DiskTargets,
 }
 
 impl Agent {
@@ -78,6 +86,13 @@ impl Agent {
             let exempt: Vec<(ClaimId, u64)> = self.disk.exempt.iter().map(|(id, limit)| (*id, *limit)).collect();
             env.cx.write_local(Local { key: EXEMPT_KEY.into(), value: Some(encode(&exempt)) }, Urgency::Now);
         }
+
+        let of_drills = self.data_of_drills(env, namespace, measured, earlier.as_ref());
+        let all_bytes = measured.bytes();
+        let mut measured = measured.clone();
+        measured.tasks.retain(|id, _| !of_drills.tasks.contains(id));
+        measured.volumes.retain(|id, _| !of_drills.volumes.contains(id));
+
         let mut record = published.clone().unwrap_or_default();
         let (bytes, tolerance) = (measured.bytes(), limit / PUBLISHED_PART);
         let elsewhere = rules::disk_used(env, namespace).saturating_sub(record.bytes);
@@ -86,7 +101,7 @@ impl Agent {
         let is_unchanged = earlier.is_none() && published.is_some() && bytes <= record.bytes + tolerance + SLACK_BYTES;
         // A task must answer for all its data when a limit is new or lower.
         let earlier = earlier.filter(|earlier| earlier.limit <= limit).unwrap_or_default();
-        let (sizes, mut baselines) = self.sizes_and_baselines(measured, &earlier);
+        let (sizes, mut baselines) = self.sizes_and_baselines(&measured, &earlier);
         let is_judged = exceeds(bytes) && !is_unchanged;
         let writers = if is_judged { self.writers(&sizes, &baselines, limit) } else { Vec::new() };
         if !is_judged || !writers.is_empty() {
@@ -103,8 +118,60 @@ impl Agent {
         if is_news || published.is_none() || bytes.abs_diff(record.bytes) > tolerance {
             record.bytes = bytes;
         }
+
+        let drill_bytes = all_bytes - bytes;
+        let drills_elsewhere = rules::drill_disk_used(env, namespace).saturating_sub(record.drill_bytes);
+        let has_drill = drill_bytes > 0 || drills_elsewhere > 0;
+        if has_drill && exceeds(all_bytes.saturating_add(drills_elsewhere)) {
+            // The peer that runs a drill ends it when the published figures show the excess, so they must be exact.
+            record.bytes = bytes;
+            record.drill_bytes = drill_bytes;
+            for id in &of_drills.tasks {
+                if self.bidder.claims.get(id).is_some_and(|mine| mine.started && !mine.claim.state.has_ended()) {
+                    self.kill_writer(env, *id, limit);
+                }
+            }
+        } else if drill_bytes == 0 || drill_bytes.abs_diff(record.drill_bytes) > tolerance {
+            record.drill_bytes = drill_bytes;
+        }
+
         publish(env, namespace, published.as_ref(), record);
-        self.disk.earlier.insert(namespace.into(), Earlier { limit, volumes: measured.volumes.clone(), baselines });
+        self.disk.earlier.insert(namespace.into(), Earlier { limit, volumes: measured.volumes, baselines, of_drills });
+    }
+
+    /// The part of a measurement that belongs to drills.
+    fn data_of_drills(
+        &self,
+        env: &Env,
+        namespace: &str,
+        measured: &DiskMeasurement,
+        earlier: Option<&Earlier>,
+    ) -> DiskTargets {
+        // A measurement can still include a task or a volume that was removed meanwhile.
+        let mut found = earlier.map(|earlier| earlier.of_drills.clone()).unwrap_or_default();
+
+        for volume in env.state.index().volumes.of(&env.cx.me()) {
+            let keys = [volume.id, snapshots_id(&volume.id)];
+            if unqualify(&volume.name).0 == namespace && rules::is_drill_volume(env, &volume.name) {
+                found.volumes.extend(keys);
+            } else {
+                found.volumes.retain(|key| !keys.contains(key));
+            }
+        }
+
+        let mut of_others = BTreeSet::new();
+        for (id, mine) in measured.tasks.keys().filter_map(|id| Some((id, self.bidder.claims.get(id)?))) {
+            if mine.spec.as_ref().is_some_and(|spec| spec.container.options().drill.is_some()) {
+                found.tasks.insert(*id);
+                found.volumes.extend(anonymous_owner(&mine.claim.task).map(|owner| anonymous_id(&owner)));
+            } else {
+                of_others.append(&mut writable_volumes(mine));
+            }
+        }
+
+        found.tasks.retain(|id| measured.tasks.contains_key(id));
+        found.volumes.retain(|key| measured.volumes.contains_key(key) && !of_others.contains(key));
+        found
     }
 
     /// For each measured task, the size of the data that it can write to, and its baseline. The baseline of a new task

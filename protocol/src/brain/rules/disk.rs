@@ -11,6 +11,7 @@ use crate::membership::State;
 use crate::model::copy_records::Layout;
 use crate::model::disk_use::{DiskUse, STOPS_MAX, StoppedService};
 use crate::model::format::amount;
+use crate::model::namespace::unqualify;
 use crate::model::resources::DISK_BYTES;
 use crate::model::{Mode, ServiceSpec};
 
@@ -27,6 +28,19 @@ fn reports<'a>(env: &'a Env, namespace: &str) -> impl Iterator<Item = (&'a PeerI
 pub(crate) fn disk_used(env: &Env, namespace: &str) -> u64 {
     let images = env.shares().map_or(0, |shares| shares.account(namespace).image_bytes);
     reports(env, namespace).fold(images, |sum, (_, report)| sum.saturating_add(report.bytes))
+}
+
+/// The bytes that the drills of a namespace with a disk limit use, in addition to [`disk_used`].
+pub(crate) fn drill_disk_used(env: &Env, namespace: &str) -> u64 {
+    reports(env, namespace).fold(0, |sum, (_, report)| sum.saturating_add(report.drill_bytes))
+}
+
+/// Whether the volume with this stored name belongs to the copy of a drill.
+pub(crate) fn is_drill_volume(env: &Env, stored: &str) -> bool {
+    let (namespace, name) = unqualify(stored);
+    let app = name.split_once('/').and_then(|(app, _)| env.state.app_named(namespace, app));
+    let document = app.and_then(|app| env.state.documents().get(app));
+    document.is_some_and(|document| document.spec.drill_mark().is_some())
 }
 
 /// Says that a namespace uses more than its disk limit, and what helps. `None` if it does not.

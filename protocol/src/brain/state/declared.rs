@@ -55,7 +55,12 @@ impl State {
     }
 
     /// Whether a name in a service stands for the volume with this stored name, for any number of replicas.
-    fn is_named(&self, (app, name, service): (&AppId, &str, &ServiceSpec), named: &Named, stored: &str) -> bool {
+    pub(crate) fn is_named(
+        &self,
+        (app, name, service): (&AppId, &str, &ServiceSpec),
+        named: &Named,
+        stored: &str,
+    ) -> bool {
         if !named.is_template() {
             return named.stored(app) == stored;
         }
