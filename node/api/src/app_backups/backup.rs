@@ -4,6 +4,7 @@
 //! was once complete.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use axum::Json;
 use axum::response::Response;
@@ -11,6 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::join_all;
 use rialto_node_backups::restic::Target;
+use rialto_node_workers::drills::Turn;
 use rialto_node_workers::volume_backups::manifests::Manifests;
 use rialto_protocol::api::{Envelope, ErrorCode, VolumeBackupLine, listed};
 use rialto_protocol::base::ids::PeerId;
@@ -21,7 +23,7 @@ use rialto_protocol::model::resources::DISK_BYTES;
 use rialto_protocol::view::View;
 use rialto_recovery::api::{AppBackupRow, AppBackups, BackupPlace, JointBackupBody, RecoveryLine, VOLUMES_MAX};
 use rialto_recovery::manifest::{Manifest, own_secrets};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::plan::{present_app, present_revision};
 use super::steps::{PROGRESS_INTERVAL, Replies, conflict, until_known};
@@ -32,6 +34,8 @@ use crate::http::extract::{self, NoOptions, Options, Segment};
 use crate::volumes::send_json;
 use crate::{Shared, volume_backups};
 
+/// The interval between two attempts to get the turn.
+const TURN_INTERVAL: Duration = Duration::from_millis(250);
 const SET_TARGET: &str = "set x-rialto.backup on its volumes, or a default with `rialto namespace update --backup-to`";
 
 /// What a backup of an app consists of.
@@ -47,11 +51,31 @@ struct Survey {
 pub async fn start(api: Shared, Segment(app): Segment, _: Options<NoOptions>) -> Result<Response, Problem> {
     check_app_name(&app)?;
     let asked = app.clone();
-    let survey = api.read(move |view| survey(view, &asked)).await??;
+    api.read(move |view| survey(view, &asked)).await??;
     require_upgraded_members(&api, "the backup of a whole app").await?;
     respond(&api, |api, audience| async move {
-        take(&api, &app, survey, &audience).await.map_err(|problem| prefixed(&format!("cannot back up {app}"), problem))
+        let _turn = wait_for_turn(&api, &app, &audience).await;
+        take(&api, &app, &audience).await.map_err(|problem| prefixed(&format!("cannot back up {app}"), problem))
     })
+}
+
+/// Waits for this peer's other backups of the app. They have older data than the request, so they cannot answer it.
+/// Those of other peers meet this one at each volume's machine, which takes one after another.
+async fn wait_for_turn(api: &Shared, app: &str, audience: &Audience) -> Turn {
+    // No app has a slash in its name, so drills do not wait for this turn.
+    let key = format!("{app}/backup");
+    let mut is_announced = false;
+    loop {
+        if let Some(turn) = api.context.drills.turn_of(api.namespace(), &key) {
+            return turn;
+        }
+        if !std::mem::replace(&mut is_announced, true) {
+            audience
+                .note(format!("waiting for the running backup of {app}, whose data is older than this request"))
+                .await;
+        }
+        sleep(TURN_INTERVAL).await;
+    }
 }
 
 fn survey(view: View<'_>, app: &str) -> Result<Survey, Problem> {
@@ -96,8 +120,10 @@ fn survey(view: View<'_>, app: &str) -> Result<Survey, Problem> {
     Ok(Survey { manifest: Manifest::new(revision, spec), place, machines, warnings })
 }
 
-async fn take(api: &Shared, app: &str, survey: Survey, audience: &Audience) -> Result<RecoveryLine, Problem> {
-    let Survey { mut manifest, place, machines, warnings } = survey;
+async fn take(api: &Shared, app: &str, audience: &Audience) -> Result<RecoveryLine, Problem> {
+    // The app may have changed during the wait for the turn.
+    let asked = app.to_string();
+    let Survey { mut manifest, place, machines, warnings } = api.read(move |view| survey(view, &asked)).await??;
     for warning in warnings {
         audience.note(format!("warning: {warning}")).await;
     }

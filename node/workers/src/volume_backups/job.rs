@@ -16,7 +16,7 @@ use rialto_protocol::model::system_task::SystemKind;
 use rialto_protocol::steward::repository::{FIRST, REQUESTED};
 use rialto_protocol::view::BackupJob;
 use tokio::sync::{Mutex as Turn, Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::source::{self, Source};
 use super::task::{Data, Plan, credentials};
@@ -34,10 +34,16 @@ pub const OPENING: &str = "opening the repository";
 /// The latest line about a running backup.
 pub type Progress = watch::Sender<VolumeBackupLine>;
 
+/// A requested backup that has succeeded. It is kept only while other requests wait for its volume.
+pub(super) struct Requested {
+    began: Instant,
+    saved: VolumeBackupLine,
+}
+
 /// The backups that run on this machine.
 pub struct Jobs {
     /// By stored name. A volume has one backup at a time.
-    turns: Mutex<BTreeMap<String, Weak<Turn<()>>>>,
+    turns: Mutex<BTreeMap<String, Weak<Turn<Option<Requested>>>>>,
     /// These also bound the work of all namespaces together.
     pub(super) writers: Pool,
     pub(super) readers: Pool,
@@ -54,7 +60,7 @@ impl Default for Jobs {
 }
 
 impl Jobs {
-    pub(super) fn turn_of(&self, stored: &str) -> Arc<Turn<()>> {
+    pub(super) fn turn_of(&self, stored: &str) -> Arc<Turn<Option<Requested>>> {
         let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
         turns.retain(|_, turn| turn.strong_count() > 0);
         let turn = turns.get(stored).and_then(Weak::upgrade).unwrap_or_default();
@@ -76,19 +82,30 @@ pub async fn find(scoped: &Scoped, stored: &str) -> Result<BackupJob, Problem> {
     })
 }
 
-/// Takes a backup that a user has asked for. It follows one that is running, whose data is older than the request.
+/// Takes a backup that a user has asked for. A running one has older data than the request, so it waits for that. All
+/// requests that have waited share the next backup.
 pub async fn run_requested(scoped: &Scoped, stored: &str, progress: &Progress) -> Result<VolumeBackupLine, Problem> {
+    let asked_at = Instant::now();
     let mut admitted = std::pin::pin!(async {
         (scoped.backups.turn_of(stored).lock_owned().await, scoped.backups.writers.take(scoped.namespace()).await)
     });
-    let (turn, _permit) = match timeout(Duration::ZERO, &mut admitted).await {
+    let (mut turn, _permit) = match timeout(Duration::ZERO, &mut admitted).await {
         Ok(admission) => admission,
         Err(_) => {
             progress.send_replace(step("waiting for other backups", 0, 0));
             admitted.await
         }
     };
-    let result = async { attempt(scoped, &find(scoped, stored).await?, true, None, progress).await? }.await;
+
+    let result = match &*turn {
+        Some(other) if other.began >= asked_at => Ok(other.saved.clone()),
+        _ => {
+            let began = Instant::now();
+            let result = async { attempt(scoped, &find(scoped, stored).await?, true, None, progress).await? }.await;
+            *turn = result.as_ref().ok().map(|saved| Requested { began, saved: saved.clone() });
+            result
+        }
+    };
     drop(turn);
     scoped.backups.ended.notify_one();
     result
