@@ -108,6 +108,7 @@ pub fn summary(drill: &DrillStatus) -> String {
     };
     match drill {
         DrillStatus { running_on: Some(machine), .. } => format!("{last} (running on {machine})"),
+        DrillStatus { cancelled: true, error: None, .. } => format!("{last} (the latest drill was cancelled)"),
         DrillStatus { error: Some(_), .. } => format!("{last} (the latest drill failed)"),
         DrillStatus { next_at: None, age_ms: None, .. } => format!("{last} (waits for the backups of its volumes)"),
         _ => last,

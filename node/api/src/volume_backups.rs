@@ -152,8 +152,14 @@ pub async fn open_backup(
 }
 
 /// Like [`read::open_dump`], on the caller's behalf.
-pub async fn open_dump(api: &Shared, name: &str, id: &str) -> Result<Box<dyn Duplex>, Problem> {
+async fn open_dump(api: &Shared, name: &str, id: &str) -> Result<Box<dyn Duplex>, Problem> {
     read::open_dump(open(api, name, None, Purpose::Stream).await?, id).await
+}
+
+/// Like [`read::Opened::for_drill`], on the caller's behalf.
+pub async fn open_for_drill(api: &Shared, name: &str, purpose: Purpose) -> Result<read::Opened, Problem> {
+    let admit = |role| require_role(api, &format!("a service that mounts volume {name}"), role);
+    read::Opened::for_drill(&Scoped::new(&api.context, api.namespace()), name, purpose, admit).await
 }
 
 /// A target that a user has named, and the name of its secret.

@@ -128,7 +128,9 @@ pub async fn report(scoped: &Scoped, app: &str, change: impl FnOnce(&mut DrillRe
     let asked = app.to_string();
     let mut report = scoped.read(move |view| view.own_drill_report(&asked)).await?;
     report.as_mut().map(change);
-    let report = report.filter(|one| one.running_since.is_some() || one.passed.is_some() || one.failed.is_some());
+    let report = report.filter(|one| {
+        one.running_since.is_some() || one.passed.is_some() || one.failed.is_some() || one.latest.is_some()
+    });
     scoped
         .handle
         .submit(ClientRequest::Setting(SettingChange::report(scoped.namespace(), app, report.as_ref())))

@@ -110,6 +110,11 @@ fn a_drill_runs_an_isolated_copy_and_removes_it() {
     assert!(cluster.lab.machine(0).status().unwrap().warnings.concat().contains("exited with code 1"));
 
     cluster.deploy(&APP.replace("DRILL", "schedule: '*/10 * * * * *'"));
+    wait_for_status(&cluster, |drill| drill.running_on.is_some());
+    // This request meets the scheduled drill. Another command must not get that drill's result.
+    assert_fails(&cluster.rialto("app drill shop.db -- false"), "exited with code 1");
+    wait_for_status(&cluster, |drill| drill.running_on.is_some());
+    cluster.rialto("app drill shop").ok().unwrap();
     wait_for_status(&cluster, |drill| drill.error.is_none() && drill.took_ms.is_some());
     cluster.deploy(&APP.replace("DRILL", ""));
     wait_for_inventory(&cluster, &before);

@@ -1,6 +1,14 @@
 //! Runs a drill: it restores an app's backups into an isolated copy, checks that copy, and removes it.
 //!
 //! The copy's spec has a mark, and is removed last. The worker of drills therefore finds whatever a crash leaves.
+//!
+//! - `running`: follows or awaits a drill that already runs.
+//! - `storage`: creates and fills the copy's volumes.
+//! - `guard`: ends a drill that takes what the live app needs.
+
+mod guard;
+mod running;
+mod storage;
 
 use std::time::Duration;
 
@@ -8,16 +16,17 @@ use axum::response::Response;
 use rialto_node_workers::drills::report;
 use rialto_node_workers::system_task::new_change;
 use rialto_protocol::api::{ErrorCode, listed};
-use rialto_protocol::model::drill::{DrillMark, TIMEOUT_MS_MAX, command_fault};
-use rialto_protocol::model::format::amount;
+use rialto_protocol::model::AppSpec;
+use rialto_protocol::model::drill::{DrillMark, DrillReport, DrillRun, TIMEOUT_MS_MAX, command_fault};
 use rialto_protocol::model::namespace::{cli_for, qualify};
-use rialto_protocol::model::resources::DISK_BYTES;
-use rialto_protocol::model::{AppSpec, Mode};
+use rialto_protocol::view::TaskFilter;
 use rialto_recovery::api::{BackupPlace, DrillBody, RecoveryLine, Source, VOLUMES};
-use rialto_recovery::copy::{PREFIX, isolate, volume_of_copy};
-use rialto_recovery::readiness::timeout_ms;
+use rialto_recovery::copy::{PREFIX, isolate, with_needed_services};
+use rialto_recovery::readiness::{awaited_jobs, timeout_ms};
 use tokio::time::{Instant, sleep};
 
+use self::guard::Guard;
+use self::running::Admission;
 use super::plan::{Plan, check_deploy, present_app};
 use super::probe::Probe;
 use super::steps::{self, conflict};
@@ -31,6 +40,7 @@ use crate::{Shared, volumes};
 
 /// The author of the changes that no user has asked for. No user's name contains a space.
 pub const AUTHOR: &str = "drill service";
+const DISCONNECTED: &str = "its client has disconnected";
 /// The maximum length of the error in a report, in characters.
 const ERROR_CHARS_MAX: usize = 1_000;
 /// How long the tasks of a copy may keep its volumes in use, and the interval between attempts to remove those.
@@ -48,19 +58,22 @@ pub async fn start(
 ) -> Result<Response, Problem> {
     check_app_name(&app)?;
     let asked = app.clone();
-    let (spec, status) = api.read(move |view| (present_app(view, &asked), view.drill_status(&asked))).await?;
-    let source = check_request(&spec?, &mut body)?;
-    let running = |machine: &str| conflict(format!("a drill of {app} is already running on {machine}"));
-    let turn = api.context.drills.turn_of(api.namespace(), &app).ok_or_else(|| running(&api.machine))?;
-    if let Some(machine) = status.and_then(|status| status.running_on).filter(|machine| *machine != api.machine) {
-        return Err(running(&machine));
-    }
+    let spec = api.read(move |view| present_app(view, &asked)).await??;
+    let source = check_request(&spec, &mut body)?;
     require_upgraded_members(&api, "a drill").await?;
     respond(&api, |api, audience| async move {
-        let _turn = turn;
-        // A wrong ID is no failed drill.
-        let plan = Plan::new(&api, &app, source, None, BackupPlace::default()).await?;
-        let outcome = run(&api, &app, Ok(plan), &body, &audience).await?;
+        let admission = tokio::select! {
+            admission = Box::pin(running::admit(&api, &app, &source, &body, &audience)) => admission?,
+            () = audience.left() => return Err(conflict(DISCONNECTED.into())),
+        };
+        let outcome = match admission {
+            Admission::Followed(outcome) => outcome,
+            Admission::Turn(_turn) => {
+                // A wrong ID is no failed drill.
+                let plan = Plan::new(&api, &app, source, None, BackupPlace::default()).await?;
+                run(&api, &app, Ok(plan), &body, &audience).await?
+            }
+        };
         let took_ms = outcome.map_err(|problem| prefixed(&format!("the drill of {app} failed"), problem))?;
         Ok(RecoveryLine::Passed { took_ms })
     })
@@ -75,15 +88,26 @@ fn check_request(spec: &AppSpec, body: &mut DrillBody) -> Result<Source, Problem
     if body.timeout_ms.is_some_and(|ms| !(1..=TIMEOUT_MS_MAX).contains(&ms)) {
         return invalid("timeout_ms", "the timeout must be above 0 and at most a day".into());
     }
-    let lasting: Vec<&String> = spec.services.iter().filter(|(_, one)| !one.is_batch()).map(|(name, _)| name).collect();
+
+    let servers: Vec<&String> = spec.services.iter().filter(|(_, one)| !one.is_batch()).map(|(name, _)| name).collect();
+    let lasting: Vec<&String> =
+        spec.services.keys().filter(|name| servers.contains(name) || spec.is_presumed_job(name)).collect();
+    let candidates = if servers.is_empty() { &lasting } else { &servers };
     let choices = || listed(lasting.iter().map(ToString::to_string));
-    match (&body.service, &lasting[..]) {
+    match (&body.service, &candidates[..]) {
         (Some(_), _) if body.command.is_empty() => return invalid("service", "a service needs a command".into()),
+        _ if body.command.is_empty() => {}
+        _ if lasting.is_empty() => {
+            return invalid(
+                "command",
+                "the command needs a service that keeps running, and the app has only jobs".into(),
+            );
+        }
         (Some(service), _) if !lasting.contains(&service) => {
             return invalid("service", format!("the command needs a service that keeps running: {}", choices()));
         }
         (None, [only]) => body.service = Some(only.to_string()),
-        (None, _) if !body.command.is_empty() => {
+        (None, _) => {
             return invalid("service", format!("name the service of the command as APP.SERVICE: {}", choices()));
         }
         _ => {}
@@ -113,26 +137,48 @@ async fn run(
     let copy = format!("{PREFIX}{}", &new_change().hex()[20..]);
     let _turn = api.context.drills.turn_of(api.namespace(), &copy);
     let began = api.read(|view| view.cluster_time()).await?;
+    let mut latest = DrillRun::default();
+    latest.started_at = began;
+    latest.asked_by = api.user();
+    if let Ok(plan) = &plan {
+        latest.subject = running::subject(api, plan, body).await?;
+    }
+    let guard = Guard::new(api, app, &copy).await?;
     let scoped = scoped(api);
-    report(&scoped, app, |report| report.running_since = Some(began)).await?;
+    let begin = |report: &mut DrillReport| {
+        report.running_since = Some(began);
+        report.latest = Some(latest.clone());
+    };
+    report(&scoped, app, begin).await?;
+
     let rehearsal = async { rehearse(api, app, &copy, plan?, body, audience).await };
-    let outcome = tokio::select! {
-        outcome = Box::pin(rehearsal) => Some(outcome),
-        () = audience.left() => None,
+    let (outcome, is_abandoned) = tokio::select! {
+        outcome = Box::pin(rehearsal) => (Some(outcome), false),
+        harm = guard.until_harm() => (Some(Err(harm)), true),
+        () = audience.left() => (None, true),
     };
     if api.closing.is_cancelled() {
         return Err(Problem::going_down());
     }
-    if outcome.is_none() {
+    let outcome = match outcome {
+        // The disk limit may have killed a task of the copy, which explains the failure better than its exit code.
+        Some(Err(problem)) if !is_abandoned => Some(Err(guard.check().await.err().unwrap_or(problem))),
+        outcome => outcome,
+    };
+    if is_abandoned {
         sleep(ABANDON_TIME).await;
     }
+
     // The caller's token may have ended meanwhile.
     let daemon = Shared::of_daemon(api.api.clone(), api.namespace(), AUTHOR);
     if let Err(problem) = remove_copy(&daemon, &copy).await {
         audience.note(format!("warning: the copy {copy} stays until it can be removed: {}", sentence(&problem))).await;
     }
+
+    latest.ended_at = Some(daemon.read(|view| view.cluster_time()).await?);
     let reported = report(&scoped, app, |report| {
         report.running_since = None;
+        report.latest = Some(latest);
         match &outcome {
             Some(Ok(took_ms)) => report.passed = Some((began, *took_ms)),
             Some(Err(problem)) => report.failed = Some((began, one_line(&sentence(problem)))),
@@ -140,7 +186,7 @@ async fn run(
         }
     });
     reported.await?;
-    Ok(outcome.unwrap_or_else(|| Err(conflict("its client has disconnected".into()))))
+    Ok(outcome.unwrap_or_else(|| Err(conflict(DISCONNECTED.into()))))
 }
 
 fn one_line(text: &str) -> String {
@@ -159,12 +205,15 @@ async fn rehearse(
     let began = Instant::now();
     let namespace = api.namespace().to_string();
     let priority = api.read(move |view| view.namespace(&namespace).map_or(0, |one| one.policy.priorities.0)).await?;
-    let isolated = isolate(&plan.spec, &DrillMark::new(app, api.me), priority);
-    if isolated.spec.services.values().all(|service| service.replicas == 0) {
-        return Err(conflict("the app has only scheduled services, so nothing would run".into()));
-    }
+    let named = body.service.as_deref();
+    let mut isolated = isolate(&with_needed_services(&plan.spec, named), &DrillMark::new(app, api.me), priority);
+    let filter = TaskFilter { app: Some(app.into()), ..TaskFilter::default() };
+    let jobs = awaited_jobs(&plan.spec, &api.read(move |view| view.tasks(&filter)).await?, named);
     let loads = loads(app, &plan)?;
     audience.note(format!("restoring {} as {copy}", plan.summary)).await;
+    if isolated.spec.services.values().all(|service| service.replicas == 0) {
+        audience.note("note: only scheduled services would run, so the drill only restores the volumes").await;
+    }
     let lacks = (!isolated.omitted.is_empty()).then(|| format!("the copy lacks {}", listed(isolated.omitted.clone())));
     if let Some(lacks) = &lacks {
         audience.note(format!("note: {lacks}")).await;
@@ -180,10 +229,10 @@ async fn rehearse(
     running.services.retain(|_, service| service.replicas > 0);
     api.read(move |view| placement_error(view, &running)).await?.map_or(Ok(()), Err)?;
     steps::deploy(api, copy, &rialto_recovery::stopped(&isolated.spec), secrets).await?;
-    restore_volumes(api, app, copy, &plan, audience).await?;
+    storage::restore(api, app, copy, &plan, &mut isolated.spec, audience).await?;
     steps::deploy(api, copy, &isolated.spec, Secrets::new()).await?;
     let timeout = Duration::from_millis(body.timeout_ms.unwrap_or_else(|| timeout_ms(&plan.spec)));
-    let probe = Probe { api, copy, spec: &isolated.spec, timeout, audience };
+    let probe = Probe { api, copy, spec: &isolated.spec, jobs: &jobs, timeout, audience };
     let checked = async {
         for (volume, service, command) in loads {
             probe.until_healthy(Some(service)).await?;
@@ -231,35 +280,11 @@ fn commands<'a>(spec: &'a AppSpec, body: &'a DrillBody) -> Vec<(&'a str, &'a [St
     }
 }
 
-async fn restore_volumes(api: &Shared, app: &str, copy: &str, plan: &Plan, audience: &Audience) -> Result<(), Problem> {
-    let asked = app.to_string();
-    for volume in api.read(move |view| view.volumes_of_app(&asked)).await? {
-        if !plan.volumes.contains_key(&volume) && !plan.dumps.contains(&volume) {
-            audience.note(format!("warning: volume {volume} has no backup, so its copy starts empty")).await;
-        }
-    }
-    let is_global = |service: &&rialto_protocol::model::ServiceSpec| service.mode == Mode::Global;
-    let names_machines =
-        plan.spec.services.values().filter(is_global).any(|one| one.container.mounts.has_per_replica());
-    for (volume, from) in &plan.volumes {
-        let asked = volume.clone();
-        let source = api.read(move |view| view.backup_source(&asked)).await?;
-        let (machine, last) = source.map(|source| (source.machine, source.last)).unwrap_or_default();
-        // The task of a global service finds its volume only on the machine after which that is named.
-        let machine = machine.filter(|machine| names_machines && volume.contains(machine));
-        let place = steps::place(api, &volume_of_copy(volume, app, copy), machine).await?;
-        let peer = place.peer;
-        let bytes = last.map_or(0, |(_, bytes)| bytes);
-        if api.read(move |view| view.free_disk_of(&peer)).await?.is_some_and(|free| bytes > free / 2) {
-            let size = amount(DISK_BYTES, bytes);
-            return Err(conflict(format!(
-                "the {size} of {volume} would take most of the free disk of {}",
-                place.machine
-            )));
-        }
-        steps::restore_volume(api, place, (volume, from), None, audience).await?;
-    }
-    Ok(())
+/// Whether a volume belongs to the copy of a drill. This peer may not have learnt of that copy yet.
+pub async fn is_volume_of_copy(api: &Shared, volume: &str) -> Result<bool, Problem> {
+    let Some((app, _)) = volume.split_once('/').filter(|(app, _)| app.starts_with(PREFIX)) else { return Ok(false) };
+    let app = app.to_string();
+    api.read(move |view| view.app_spec(&app).is_none_or(|spec| spec.drill_mark().is_some())).await
 }
 
 /// Removes a copy with its volumes and secrets. Any other app stays as it is.

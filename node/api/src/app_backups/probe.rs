@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::time::Duration;
 
+use rialto_node_workers::volume_backups::read::{self, Purpose};
 use rialto_protocol::api::session::{Exec, Frame, Open};
 use rialto_protocol::api::{ErrorCode, TaskRow};
 use rialto_protocol::model::AppSpec;
@@ -36,6 +37,8 @@ pub struct Probe<'a> {
     pub api: &'a Shared,
     pub copy: &'a str,
     pub spec: &'a AppSpec,
+    /// The services that must end.
+    pub jobs: &'a [String],
     pub timeout: Duration,
     pub audience: &'a Audience,
 }
@@ -53,9 +56,8 @@ impl Probe<'_> {
             service: service.map(Into::into),
             slot: None,
         };
-        let mut jobs = self.spec.services.iter().filter(|(_, service)| only.is_none() && service.is_batch());
-        is_running(&target(only), self.spec, rows)
-            && jobs.all(|(name, _)| is_finished(&target(Some(name)), Some(self.spec), rows))
+        let has_finished = |name: &String| is_finished(&target(Some(name)), Some(self.spec), rows);
+        is_running(&target(only), self.spec, rows) && (only.is_some() || self.jobs.iter().all(has_finished))
     }
 
     /// Waits for one service or for all. Returns the time since which it has been healthy.
@@ -103,7 +105,8 @@ impl Probe<'_> {
     pub async fn load(&self, service: &str, command: &[String], volume: &str) -> Result<(), Problem> {
         self.audience.note(format!("loading the dump of {volume} in {service}")).await;
         let loading = async {
-            let dump = SessionClient::new(volume_backups::open_dump(self.api, volume, LATEST).await?);
+            let repository = volume_backups::open_for_drill(self.api, volume, Purpose::Stream).await?;
+            let dump = SessionClient::new(read::open_dump(repository, LATEST).await?);
             self.exec(service, command, Some(dump), LOAD_TIMEOUT).await
         };
         loading.await.map_err(|problem| prefixed(&format!("cannot load the dump of volume {volume}"), problem))

@@ -19,9 +19,10 @@ pub fn section() -> Section {
         post("/v1/apps/{app}/restore", DEPLOYER, restore::start).returns::<Ndjson<RecoveryLine>>().about(
             "Stop an app, restore its volumes and its revision, and start it. It continues if the client disconnects.",
         ),
-        post("/v1/apps/{app}/drill", DEPLOYER, drill::start)
-            .returns::<Ndjson<RecoveryLine>>()
-            .about("Restore an isolated copy of an app, check it and remove it. It ends if the client disconnects."),
+        post("/v1/apps/{app}/drill", DEPLOYER, drill::start).returns::<Ndjson<RecoveryLine>>().about(
+            "Restore an isolated copy of an app, check it and remove it. It ends if the client disconnects. If the \
+                 same drill already runs, the response has its result. Any other drill of the app is awaited first.",
+        ),
         post("/v1/volume-backups", DEPLOYER, volume_backups::start_together)
             .for_peers()
             .returns::<Ndjson<VolumeBackupLine>>()

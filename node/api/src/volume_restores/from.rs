@@ -9,6 +9,7 @@ use std::sync::Arc;
 use axum::response::Response;
 use rialto_node_backups::snapshots::Progress;
 use rialto_node_base::background;
+use rialto_node_workers::volume_backups::read::{self, Purpose};
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Frame, Open};
 use rialto_protocol::api::{ErrorCode, RestoreBody, TransferLine};
 use rialto_protocol::model::access::Role;
@@ -18,13 +19,14 @@ use tokio::io::duplex;
 
 use super::{catching_up, destination, plan, revert, serve, undo_advice};
 use crate::Shared;
+use crate::app_backups::drill::is_volume_of_copy;
 use crate::http::authorize::admit_to;
 use crate::http::error::Problem;
 use crate::http::extract::{Json, NoOptions, Options, Segment};
 use crate::http::forward::{Duplex, encode};
 use crate::http::principal::Identity;
 use crate::tasks::session_client::SessionClient;
-use crate::volume_backups::{Place, open_backup};
+use crate::volume_backups::{Place, open_backup, open_for_drill};
 use crate::volume_snapshots::{find_snapshot, open_snapshot, stream_progress};
 use crate::volumes::{reject_if_forwarded, send_json};
 
@@ -37,6 +39,8 @@ enum Source {
     Snapshot(SnapshotAt),
     /// A volume's name, the ID of one of its backups, and their place unless it is the usual one.
     Backup(String, String, Option<Place>),
+    /// The same at the usual place, for the copy of a drill.
+    DrilledBackup(String, String),
 }
 
 pub async fn restore(
@@ -60,6 +64,9 @@ pub async fn restore(
         true => {
             let find = || find_snapshot(&there, &body.from, body.from_volume.as_deref());
             Source::Snapshot(catching_up(&api, identity, find).await?)
+        }
+        false if body.from_target.is_none() && is_volume_of_copy(&api, &plan.name).await? => {
+            Source::DrilledBackup(body.from_volume.clone().unwrap_or_else(|| plan.name.clone()), body.from.clone())
         }
         false => Source::Backup(
             body.from_volume.clone().unwrap_or_else(|| plan.name.clone()),
@@ -113,6 +120,9 @@ async fn open(
             let last = api.read(move |view| view.backup_source(&name)?.last).await?;
             progress.expect(last.map_or(0, |(_, bytes)| bytes));
             open_backup(api, volume, id, place.as_ref()).await
+        }
+        Source::DrilledBackup(volume, id) => {
+            read::open_backup(open_for_drill(api, volume, Purpose::Restore).await?, id).await
         }
     }
 }

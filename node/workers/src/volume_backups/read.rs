@@ -37,6 +37,8 @@ pub struct Opened {
     /// The machine of that task.
     machine: String,
     staging: Option<Staging>,
+    /// Set if a drill reads on another machine than the writer's. It names the likely cause of a failure.
+    distant_hint: Option<String>,
 }
 
 /// A directory of this machine that restic's task can fill.
@@ -64,6 +66,39 @@ impl Opened {
         purpose: Purpose,
         admit: impl FnOnce(Option<Role>) -> Result<(), Problem>,
     ) -> Result<Self, Problem> {
+        Self::open(scoped, name, place, purpose, false, admit).await
+    }
+
+    /// Like [`Opened::new`], but avoids the machine that took the last backup, because the backups must outlive it.
+    pub async fn for_drill(
+        scoped: &Scoped,
+        name: &str,
+        purpose: Purpose,
+        admit: impl FnOnce(Option<Role>) -> Result<(), Problem>,
+    ) -> Result<Self, Problem> {
+        let opened = Self::open(scoped, name, None, purpose, true, admit).await?;
+        if let Some(hint) = &opened.distant_hint
+            && let Some((id, _)) = &opened.source.last
+            && opened.source.repository.directory().is_some()
+        {
+            // This machine's own disk may have an older repository, from a time when the volume was here.
+            let backups = opened.inventory().await?.backups;
+            if !backups.iter().any(|backup| backup.id.starts_with(id)) {
+                let message = format!("{} lacks the last backup {id} on {}", opened.source.repository, opened.machine);
+                return Err(Problem::new(ErrorCode::NotFound, message).hint(hint.clone()));
+            }
+        }
+        Ok(opened)
+    }
+
+    async fn open(
+        scoped: &Scoped,
+        name: &str,
+        place: Option<(Target, String)>,
+        purpose: Purpose,
+        is_drill: bool,
+        admit: impl FnOnce(Option<Role>) -> Result<(), Problem>,
+    ) -> Result<Self, Problem> {
         if let Some(message) = whole_name_fault(name) {
             return Err(Problem::invalid(message).at("volume"));
         }
@@ -85,7 +120,9 @@ impl Opened {
             // A directory may exist only on the machine that wrote to it.
             let is_for_here = purpose == Purpose::Restore && source.repository.directory().is_none();
             let preferred = source.machine.as_deref().filter(|_| !is_for_here);
-            let machine = view.restic_machine((&source.target, &source.repository), preferred, false);
+            let other = if is_drill { view.drill_reader(&source).transpose() } else { None };
+            let machine =
+                other.unwrap_or_else(|| view.restic_machine((&source.target, &source.repository), preferred, false));
             Some((source, view.backup_lineage(&volume.name), machine, view.volume_role(&volume), held.is_some()))
         });
         let (source, lineage, machine, role, exists) = found.await?.ok_or_else(|| {
@@ -96,6 +133,7 @@ impl Opened {
         })?;
         admit(role)?;
         let machine = machine.map_err(|message| Problem::new(ErrorCode::Denied, message))?;
+        let distant_hint = if is_drill { distant_hint(&source, &machine.1) } else { None };
         let credentials = credentials(scoped, &source.secret, &source.repository).await?;
         let plan = Plan {
             machine,
@@ -110,13 +148,14 @@ impl Opened {
         // Without the directory, the files are streamed.
         let scratch = may_stage.then(|| Scratch::new(&scoped.data, &new_change().hex()).ok()).flatten().map(Arc::new);
         let started = plan.start(scoped, scratch.as_deref().map(Data::Writable), (permit, scratch.clone())).await;
-        let restic = started.map_err(|problem| match exists || source.last.is_some() {
-            true => problem,
-            false => problem.hint(format!("the cluster knows no volume {name} and no backup of it; check the name")),
+        let restic = started.map_err(|problem| match &distant_hint {
+            Some(hint) if source.repository.directory().is_some() => problem.hint(hint.clone()),
+            _ if exists || source.last.is_some() => problem,
+            _ => problem.hint(format!("the cluster knows no volume {name} and no backup of it; check the name")),
         })?;
         let machine = plan.machine.1;
         let staging = scratch.map(|scratch| Staging { scoped: scoped.clone(), scratch });
-        Ok(Self { restic, source, lineage, machine, staging })
+        Ok(Self { restic, source, lineage, machine, staging, distant_hint })
     }
 
     /// Lists the backups. A repository that should exist and does not is an error, so that its loss is noticed.
@@ -125,12 +164,33 @@ impl Opened {
             (Err(error), None) if error.cause == Cause::NoRepository => Ok(Inventory::default()),
             (Err(error), Some(writer)) if error.cause == Cause::NoRepository && *writer != self.machine => {
                 let problem = Problem::new(ErrorCode::NotFound, format!("{error} for {}", self.machine));
-                Err(problem.hint(format!("{writer} stored the last backup; make that location available here")))
+                let hint = format!("{writer} stored the last backup; make that location available here");
+                Err(problem.hint(self.distant_hint.clone().unwrap_or(hint)))
             }
-            (Err(error), _) => Err(error.into()),
+            (Err(error), _) => {
+                let problem = Problem::from(error);
+                // restic's own advice, such as that about a wrong password, is more exact.
+                match &self.distant_hint {
+                    Some(hint) if problem.body().hint.is_none() => Err(problem.hint(hint.clone())),
+                    _ => Err(problem),
+                }
+            }
             (Ok(inventory), _) => Ok(inventory),
         }
     }
+}
+
+/// Says why `reader` may not see the backups that another machine has stored. `None` if it has stored them itself.
+fn distant_hint(source: &BackupSource, reader: &str) -> Option<String> {
+    let writer = source.machine.as_deref().filter(|writer| *writer != reader)?;
+    let target = &source.target;
+    Some(match source.repository.directory() {
+        Some(_) => format!(
+            "{target} is probably on the own disk of {writer}, so the backups would be lost with that machine; mount \
+             the same file system there on {reader} and on every other machine"
+        ),
+        None => format!("{writer} stored the last backup; check that {reader} reaches the same server as {target}"),
+    })
 }
 
 pub async fn list(opened: Opened) -> Result<VolumeBackups, Problem> {
