@@ -2,7 +2,7 @@
 
 use hyper::Method;
 use rialto_protocol::api::Envelope;
-use rialto_recovery::api::{AppBackups, AppRestoreBody, BackupPlace, DrillBody, RecoveryLine};
+use rialto_recovery::api::{AppBackups, AppRestoreBody, BackupPlace, CancelRestoreBody, DrillBody, RecoveryLine};
 
 use crate::calls::{Query, escaped};
 use crate::session::REPOSITORY_TIME;
@@ -30,6 +30,22 @@ impl Client {
     /// The last line is [`RecoveryLine::Restored`], [`RecoveryLine::Planned`] or [`RecoveryLine::Failed`].
     pub async fn restore_app(&self, app: &str, body: &AppRestoreBody) -> Result<Lines<RecoveryLine>, Error> {
         self.follow(Call::with(Method::POST, path(app, "restore"), body)).await
+    }
+
+    /// Follows the restore with this ID, or else the app's last one (`GET /v1/apps/{app}/restore`).
+    ///
+    /// The first line is [`RecoveryLine::Accepted`], and the last is [`RecoveryLine::Restored`] or [`RecoveryLine::Failed`].
+    pub async fn follow_restore(&self, app: &str, id: Option<&str>) -> Result<Lines<RecoveryLine>, Error> {
+        let mut query = Query::new(path(app, "restore"));
+        query.add("id", id);
+        self.follow(Call::get(query.0)).await
+    }
+
+    /// Cancels an app's restore (`POST /v1/apps/{app}/restore/cancel`).
+    ///
+    /// The last line is [`RecoveryLine::Cancelled`] or [`RecoveryLine::Failed`].
+    pub async fn cancel_restore(&self, app: &str, body: &CancelRestoreBody) -> Result<Lines<RecoveryLine>, Error> {
+        self.follow(Call::with(Method::POST, path(app, "restore/cancel"), body)).await
     }
 
     /// Runs a drill (`POST /v1/apps/{app}/drill`). Dropping the stream abandons it.

@@ -50,7 +50,8 @@ pub enum App {
 Examples:
   rialto app restore shop                   # the newest backup of the whole app
   rialto app restore shop --from 4f2a91c3 --dry-run
-  rialto app restore shop --from volumes    # each volume's newest backup, with the present revision")]
+  rialto app restore shop --from volumes    # each volume's newest backup, with the present revision
+  rialto app restore shop --cancel")]
     Restore(super::RestoreApp),
     /// Prove that an app's backups restore, in an isolated copy that is removed afterwards.
     #[command(after_help = "\

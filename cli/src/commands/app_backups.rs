@@ -1,18 +1,18 @@
-//! The backups of a whole app, `rialto app restore` and `rialto app drill`.
+//! The backups of a whole app and `rialto app drill`. `restore` has `rialto app restore`.
+
+mod restore;
 
 use rialto_client::{Client, Error, Lines};
 use rialto_protocol::api::{DrillStatus, listed};
-use rialto_protocol::model::snapshots::REPLACED_HOURS;
-use rialto_recovery::api::{AppBackupRow, AppRestoreBody, BackupPlace, DrillBody, RecoveryLine};
+use rialto_recovery::api::{AppBackupRow, BackupPlace, DrillBody, RecoveryLine};
 use serde_json::json;
 
-use super::change::{Awaited, Before, Subject};
-use super::deadline::Deadline;
 use super::history;
-use crate::args::{self, Drill, Format, RestoreApp};
+use crate::args::{self, Drill, Format};
 use crate::exit::{Exit, Failure, is_unknown_route};
 use crate::output::{Output, one_line, pass, printable, report};
-use crate::{human, prompt, table};
+use crate::{human, table};
+pub use restore::restore;
 
 pub async fn back_up(client: &Client, out: Output, app: &str) -> Result<(), Failure> {
     let hint = format!("`rialto backups ls --app {app}` shows whether the backup was stored");
@@ -45,44 +45,6 @@ pub async fn list(client: &Client, out: Output, app: &str, place: args::BackupPl
     };
     let header = ["ID", "TAKEN", "AGE", "REVISION", "VOLUMES", "NOTE"];
     out.data(backups, || table::table(&header, &["NOTE"], &backups.iter().map(row).collect::<Vec<_>>()))
-}
-
-pub async fn restore(client: &Client, out: Output, restore: RestoreApp) -> Result<(), Failure> {
-    let RestoreApp { app, from, revision, place, dry_run, yes, detach, timeout } = restore;
-    let mut body = AppRestoreBody::default();
-    body.from = Some(from);
-    body.revision = revision;
-    body.place = place_of(place);
-    if dry_run || prompt::is_interactive() && !yes {
-        body.dry_run = true;
-        let RecoveryLine::Planned { from } = follow(client.restore_app(&app, &body).await, true).await? else {
-            return Err(interrupted("nothing was changed"));
-        };
-        if dry_run {
-            return out.data(&json!({ "from": from }), String::new);
-        }
-        prompt::confirm(&format!("stop {app} and replace its data?"), yes)?;
-        // A newer backup must not take the place of the confirmed one.
-        body.from = Some(from);
-        body.dry_run = false;
-    }
-    let RecoveryLine::Restored { undo } = follow(client.restore_app(&app, &body).await, true).await? else {
-        return Err(interrupted(format!("if {app} stays stopped, repeat the restore")));
-    };
-    report(format!("restored {app}"));
-    if let Some(undo) = &undo {
-        report(format!("for {REPLACED_HOURS} hours, `{}` undoes this", one_line(undo)));
-    }
-    out.data(&json!({ "undo": undo }), String::new)?;
-    if detach {
-        return Ok(());
-    }
-    let wait = async |deadline: &Deadline| {
-        let before = Before::read(client, &app).await;
-        let awaited = Awaited { subject: Subject::Definition, names: std::slice::from_ref(&app), before: &before };
-        awaited.wait(client, deadline).await.end
-    };
-    Deadline::enforce(timeout, wait).await
 }
 
 pub async fn drill(client: &Client, out: Output, drill: Drill) -> Result<(), Failure> {

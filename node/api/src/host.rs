@@ -16,12 +16,13 @@ use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::system_task::SystemKind;
-use rialto_protocol::view::{ClaimAt, RecoveryTurn};
+use rialto_protocol::view::{ClaimAt, RecoveryTurn, RestoreDuty};
 use tokio::sync::watch::Sender;
 
-use crate::app_backups::drill;
+use crate::app_backups::{drill, restore};
 use crate::apps::followed_images;
 use crate::cluster::scheduled_backups::contents;
+use crate::http::caller::Caller;
 use crate::machine_pools::runnable;
 use crate::sources::deploy;
 use crate::tasks::sessions::{open_attach, open_exec};
@@ -139,6 +140,14 @@ impl Host for Api {
         Box::pin(async move {
             let api = Shared::of_daemon(self, namespace, "forecast").with_own_images().ok()?;
             crate::apps::image_volumes::declared_volumes(api, image.into()).await.1
+        })
+    }
+
+    fn take_restore_step(self: Arc<Self>, duty: RestoreDuty, failures: u32) -> Answer<'static, ()> {
+        Box::pin(async move {
+            let author = Caller::of_role(&duty.restore.author, &duty.namespace, duty.restore.role);
+            let api = Shared::new(self, Arc::new(author)).with_own_images()?;
+            restore::Attempt { api, duty, failures }.run().await
         })
     }
 

@@ -128,6 +128,11 @@ pub async fn listing(api: &Shared, name: &str, place: Option<&Place>) -> Result<
     read::list(open(api, name, place, Purpose::Stream).await?).await
 }
 
+/// Like [`read::latest`], on the caller's behalf.
+pub async fn latest(api: &Shared, name: &str, place: Option<&Place>) -> Result<(String, Option<String>), Problem> {
+    read::latest(open(api, name, place, Purpose::Stream).await?).await
+}
+
 /// `GET /v1/volumes/{name}/dumps/{id}`.
 pub async fn download_dump(
     api: Shared,

@@ -15,6 +15,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use rialto_node_backups::snapshots::{Spared, Undo};
 use rialto_node_base::background;
+use rialto_node_workers::drills::Turn;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Failed, Frame};
 use rialto_protocol::base::ids::VolumeId;
@@ -145,14 +146,33 @@ impl Client {
     }
 }
 
+/// Marks a volume as being written by this peer. No app has a colon in its name, so drills do not wait for this turn.
+fn turn_of(api: &Shared, volume: &str) -> Option<Turn> {
+    api.context.drills.turn_of(api.namespace(), &format!("restore:{volume}"))
+}
+
+/// Waits until this peer no longer writes to a volume. A restore outlives a client that has left, and may still succeed.
+pub(crate) async fn until_idle(api: &Shared, volume: &str) -> Result<(), Problem> {
+    let waiting = async {
+        while turn_of(api, volume).is_none() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let busy = |_| Problem::new(ErrorCode::Busy, format!("another restore still writes to volume {volume}"));
+    timeout(RECORD_TIMEOUT, waiting).await.map_err(busy)
+}
+
 /// Serves a restore. Returns the ID of the snapshot that keeps the replaced data.
 async fn serve(api: Shared, plan: RestorePlan, volume: Volume, stream: DuplexStream, is_user: bool) -> Option<String> {
     let (input, output) = split(stream);
     let mut client = Client { input, output, kept: None, is_user };
+    let turn = turn_of(&api, &plan.name);
     let restored = match plan.existing {
         Some(_) => replace(&api, &plan, &volume, &mut client).await,
         None => create(&api, &plan, &volume, &mut client).await,
     };
+    drop(turn);
+
     let last = match restored.map_err(Problem::into_body) {
         Ok(()) => Frame::Ended(0),
         Err(body) => {
@@ -240,6 +260,7 @@ async fn prepare_undo(
     let prepared = snapshots.prepare_undo_sparing(volume, room, plan.keeps_empty, spared(plan)).await;
     match &prepared {
         Ok(undo) => client.kept = undo.as_ref().map(|undo| undo.snapshot.id.clone()),
+        Err(error) if plan.must_keep => return Err(failed("keep the present data for an undo", error)),
         Err(error) => {
             client
                 .note(format!("warning: this restore cannot be undone, because the present data cannot stay: {error}"))

@@ -15,7 +15,7 @@ use rialto_node_runner::{Failure, OrClosed};
 use rialto_operations::followed_images::Lookup;
 use rialto_protocol::base::ids::{ClaimId, PeerId};
 use rialto_protocol::model::AppSpec;
-use rialto_protocol::view::{ClaimAt, RecoveryTurn, View};
+use rialto_protocol::view::{ClaimAt, RecoveryTurn, RestoreDuty, View};
 use tokio::sync::watch::Sender;
 use tokio_util::sync::CancellationToken;
 
@@ -148,6 +148,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// Runs the drill of an app, and reports its result. It fails only if it reports nothing.
     fn run_scheduled_drill<'a>(self: Arc<Self>, namespace: &'a str, app: &'a str) -> Answer<'a, ()>;
+
+    /// Takes a step of an app's restore, and records it. `failures` counts the attempts that have just failed.
+    fn take_restore_step(self: Arc<Self>, duty: RestoreDuty, failures: u32) -> Answer<'static, ()>;
 
     /// Removes the copy of a drill with its volumes and secrets.
     fn remove_drill_copy<'a>(self: Arc<Self>, namespace: &'a str, copy: &'a str) -> Answer<'a, ()>;

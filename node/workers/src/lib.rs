@@ -42,6 +42,7 @@ pub mod notify;
 pub mod outbound;
 pub mod ports;
 pub mod program;
+mod restores;
 mod scoped;
 pub mod session_client;
 pub mod sources;
@@ -84,6 +85,7 @@ pub fn start(context: &Arc<Context>, enabled: Enabled) {
         drills::start(context);
     }
     volume_backups::start(context);
+    restores::start(context);
     if enabled.cluster_backups {
         cluster::scheduled_backups::start(context);
     }

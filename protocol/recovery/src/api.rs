@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub const LATEST: &str = "latest";
 /// The newest backup of each volume, with the app's present revision.
 pub const VOLUMES: &str = "volumes";
+/// The `where` of a failure that is the outcome of a restore. After any other, the restore may still go on.
+pub const RESTORE_VERDICT: &str = "restore";
 /// The most volumes of an app that one request backs up or restores.
 pub const VOLUMES_MAX: usize = 200;
 
@@ -76,6 +78,18 @@ pub struct AppRestoreBody {
     pub place: BackupPlace,
     /// Only describes and checks the restore.
     pub dry_run: bool,
+    /// Adds the line `accepted` to the response, once the cluster has recorded the restore.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reports_id: bool,
+}
+
+/// The body of `POST /v1/apps/{app}/restore/cancel`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct CancelRestoreBody {
+    /// Ends the restore at once, without going back. The volumes may then have the data of two moments.
+    pub force: bool,
 }
 
 /// The body of `POST /v1/apps/{app}/drill`.
@@ -116,6 +130,10 @@ pub enum RecoveryLine {
     Passed { took_ms: u64 },
     /// The last line of a failure.
     Failed(ErrorBody),
+    /// The cluster has recorded a restore. `GET /v1/changes/{id}` waits for its result.
+    Accepted { id: String },
+    /// The last line of a cancellation, with the state of the app in words.
+    Cancelled { outcome: String },
 }
 
 /// What a restore or a drill reads.

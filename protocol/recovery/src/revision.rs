@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rialto_data::model::AppSpec;
 use rialto_data::model::options::VolumeOptions;
+use rialto_data::model::restore::{AppBefore, RestoreSource};
 use rialto_data::model::volume::Named;
 
 /// Gives the volumes of `saved` the copies, sizes, snapshots and backups that they have in `present`. A restore brings
@@ -38,6 +39,23 @@ pub fn with_present_storage(
         service.set_options(options);
     }
     spec
+}
+
+/// Whether a service that the user has stopped stays so. A revision that the user has named, as in an undo, comes with its
+/// own replicas.
+#[doc(hidden)]
+pub fn stays_stopped(source: &RestoreSource, before: Option<&AppBefore>, service: &str) -> bool {
+    source.revision.is_none() && before.is_some_and(|before| before.is_held_back(service))
+}
+
+/// The size that a revision gives to a block volume, in bytes.
+#[doc(hidden)]
+pub fn size_of_volume(spec: &AppSpec, app: &str, volume: &str) -> Option<u64> {
+    spec.services.values().find_map(|service| {
+        let mounts = &service.container.mounts;
+        let mount = mounts.volumes.iter().find(|one| one.name.as_ref().is_some_and(|name| name.of(app) == volume))?;
+        mounts.sizes.get(&mount.path).copied().filter(|_| service.options().volume(&mount.path).copies > 0)
+    })
 }
 
 /// The jobs that a deploy of `restored` starts, because the app has no record of their success.

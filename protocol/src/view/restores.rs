@@ -35,6 +35,8 @@ pub struct RestorePlan {
     pub existing: Option<Volume>,
     /// Whether the restore can be undone even if that volume is empty.
     pub keeps_empty: bool,
+    /// Whether the restore fails if it cannot be undone.
+    pub must_keep: bool,
     /// The ID of the snapshot that the restore reads, which it must not discard.
     pub source_snapshot: Option<String>,
     /// When the restore of the whole app began, in ms since the Unix epoch. The first data that was replaced since then
@@ -87,8 +89,9 @@ impl View<'_> {
                 is_older,
                 existing,
                 keeps_empty: false,
+                must_keep: false,
                 source_snapshot: None,
-                app_restore_began_at: None,
+                app_restore_began_at: self.brain.index().restore_with_volume(&stored).map(|(.., one)| one.asked_at),
                 warnings,
             })
         };

@@ -2,7 +2,7 @@
 //!
 //! - `backup`: takes and lists backups.
 //! - `plan`: finds and checks what a restore or a drill reads.
-//! - `restore`: replaces an app's data and revision, and goes back if that fails.
+//! - `restore`: records a restore, follows it, and takes its steps.
 //! - `drill`: restores an isolated copy, checks it and removes it. `probe` waits for the copy and runs its commands.
 //! - `steps`: the changes to apps and volumes that those share.
 
@@ -21,6 +21,7 @@ use rialto_node_workers::Scoped;
 use rialto_protocol::event::Request;
 use rialto_protocol::wire::PROTOCOL_TRUST;
 use rialto_recovery::api::RecoveryLine;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::Shared;
@@ -30,14 +31,26 @@ use crate::http::ndjson::{Lines, stream_of};
 /// How long a client that does not read may delay the work for each line. It then misses the line.
 const LINE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The client of a request. A scheduled drill has none.
+/// The interval between two notes about progress that the ledger carries to every peer.
+const RECORDED_PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Who reads the lines of some work.
 #[derive(Clone, Default)]
-struct Audience(Option<Lines>);
+enum Audience {
+    /// A scheduled drill has no reader.
+    #[default]
+    Nobody,
+    Client(Lines),
+    /// The record of a restore, which takes only notes.
+    Restore(mpsc::Sender<String>),
+}
 
 impl Audience {
     async fn send(&self, line: RecoveryLine) {
-        if let Some(lines) = &self.0 {
-            let _ = timeout(LINE_TIMEOUT, lines.send(&line)).await;
+        match (self, line) {
+            (Self::Client(lines), line) => drop(timeout(LINE_TIMEOUT, lines.send(&line)).await),
+            (Self::Restore(notes), RecoveryLine::Note(note)) => drop(notes.try_send(note)),
+            _ => {}
         }
     }
 
@@ -45,11 +58,18 @@ impl Audience {
         self.send(RecoveryLine::Note(text.into())).await;
     }
 
+    fn progress_interval(&self) -> Duration {
+        match self {
+            Self::Restore(_) => RECORDED_PROGRESS_INTERVAL,
+            _ => steps::PROGRESS_INTERVAL,
+        }
+    }
+
     /// Completes when the client has disconnected.
     async fn left(&self) {
-        match &self.0 {
-            Some(lines) => lines.closed().await,
-            None => std::future::pending().await,
+        match self {
+            Self::Client(lines) => lines.closed().await,
+            _ => std::future::pending().await,
         }
     }
 }
@@ -61,7 +81,7 @@ where
 {
     let permit = api.follower()?;
     let (lines, body) = Lines::open();
-    let work = Box::pin(work(api.clone(), Audience(Some(lines.clone()))));
+    let work = Box::pin(work(api.clone(), Audience::Client(lines.clone())));
     let closing = api.closing.clone();
     background::spawn(async move {
         let _permit = permit;

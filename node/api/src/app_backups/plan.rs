@@ -10,13 +10,14 @@ use rialto_protocol::api::ErrorCode;
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::namespace::{cli_for, qualify};
+use rialto_protocol::model::restore::RestoreSource;
 use rialto_protocol::model::snapshots::is_snapshot_id;
 use rialto_protocol::view::View;
 use rialto_recovery::api::{BackupPlace, LATEST, Source, VOLUMES, VOLUMES_MAX};
 use rialto_recovery::manifest::own_secrets;
 
 use super::steps::conflict;
-use super::{backup, prefixed};
+use super::{Audience, backup, prefixed};
 use crate::apps::admission::{Secrets, sizes};
 use crate::apps::no_such_app;
 use crate::apps::resolve::Lookups;
@@ -90,9 +91,26 @@ impl Plan {
             plan.changes_revision = true;
             plan.summary += &format!(", with revision {revision}");
         }
-        // The brain keeps the addresses of existing services, and others may have those of removed ones now.
-        plan.spec.services.values_mut().for_each(|service| service.address = None);
-        Ok(plan)
+        Ok(plan.without_addresses())
+    }
+
+    /// Only the revision and the secrets of a recorded restore that changes them.
+    pub async fn of_revision(api: &Shared, app: &str, source: &RestoreSource) -> Result<Self, Problem> {
+        let plan = match &source.revision {
+            Some(revision) => Self { spec: spec_at(api, app, revision).await?, ..Self::default() },
+            None => {
+                let mut place = BackupPlace::default();
+                (place.target, place.secret) = source.place.clone().unzip();
+                Self::of_backup(api, app, &source.from, place).await?
+            }
+        };
+        Ok(plan.without_addresses())
+    }
+
+    /// The brain keeps the addresses of existing services, and others may have those of removed ones now.
+    fn without_addresses(mut self) -> Self {
+        self.spec.services.values_mut().for_each(|service| service.address = None);
+        self
     }
 
     async fn of_backup(api: &Shared, app: &str, id: &str, place: BackupPlace) -> Result<Self, Problem> {
@@ -164,23 +182,31 @@ impl Plan {
         Ok(all)
     }
 
-    /// Fails unless each volume's backup is at the named place, or else at the volume's own target.
-    pub async fn check_backups(&mut self, api: &Shared) -> Result<(), Problem> {
+    /// Fails unless each volume's backup is at the named place, or else at the volume's own target. It replaces `latest`
+    /// with an ID, so that no later backup takes its place. Only an app that `exists` has targets of its own.
+    pub async fn check_backups(&mut self, api: &Shared, exists: bool, audience: &Audience) -> Result<(), Problem> {
         let named = self.named.as_ref();
         let find = async |(volume, id): (&String, &String)| {
-            let Some(named) = named else { return check_backup(api, volume, id, None).await.map(|()| None) };
-            match check_backup(api, volume, id, Some(named)).await {
-                Ok(()) => Ok(Some(volume.clone())),
-                Err(problem) => check_backup(api, volume, id, None).await.map(|()| None).map_err(|_| problem),
-            }
+            let at_named = match named {
+                Some(named) => Some(find_backup(api, volume, id, Some(named), audience).await),
+                None => None,
+            };
+            let (id, is_at_named) = match at_named {
+                Some(Ok(id)) => (id, true),
+                _ if !exists => (id.clone(), false),
+                Some(Err(problem)) => (find_backup(api, volume, id, None, audience).await.map_err(|_| problem)?, false),
+                None => (find_backup(api, volume, id, None, audience).await?, false),
+            };
+            Ok::<_, Problem>((volume.clone(), id, is_at_named))
         };
+
         let mut checks = Vec::new();
         for backup in self.volumes.iter().filter(|(_, id)| !is_snapshot_id(id)) {
             checks.push(find(backup));
         }
-        self.at_named = try_join_all(checks).await?.into_iter().flatten().collect();
-        for (volume, from) in &self.volumes {
-            crate::volume_restores::room::check(api, volume, from, self.place_of(volume), None).await?;
+        for (volume, id, is_at_named) in try_join_all(checks).await? {
+            self.at_named.extend(is_at_named.then(|| volume.clone()));
+            self.volumes.insert(volume, id);
         }
         Ok(())
     }
@@ -198,15 +224,30 @@ pub struct SecretValues {
     pub saved: Option<Vec<u8>>,
 }
 
-async fn check_backup(api: &Shared, volume: &str, id: &str, place: Option<&Place>) -> Result<(), Problem> {
+/// Returns the ID of the backup that `id` stands for.
+async fn find_backup(
+    api: &Shared,
+    volume: &str,
+    id: &str,
+    place: Option<&Place>,
+    audience: &Audience,
+) -> Result<String, Problem> {
+    if id == LATEST {
+        let latest = volume_backups::latest(api, volume, place).await;
+        let (id, warning) = latest.map_err(|problem| prefixed(&format!("volume {volume}"), problem))?;
+        if let Some(warning) = warning {
+            audience.note(format!("{volume}: {warning}")).await;
+        }
+        return Ok(id);
+    }
+
     let listed = volume_backups::listing(api, volume, place).await;
     let listed = listed.map_err(|problem| prefixed(&format!("cannot list the backups of volume {volume}"), problem))?;
-    if listed.backups.iter().any(|backup| id == LATEST || backup.id == id) {
-        return Ok(());
+    if listed.backups.iter().any(|backup| backup.id == id) {
+        return Ok(id.into());
     }
     let message = match listed.warning {
         Some(gap) => format!("volume {volume} lacks its backup: {gap}"),
-        None if id == LATEST => format!("volume {volume} has no backup yet"),
         None => {
             format!("the backup {id} of volume {volume} is not in {}; its retention may have ended", listed.repository)
         }

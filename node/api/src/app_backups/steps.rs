@@ -7,7 +7,7 @@ use axum::response::Response;
 use futures::{StreamExt, TryStreamExt};
 use rialto_node_workers::system_task::new_change;
 use rialto_protocol::api::{DeployBody, ErrorCode, RestoreBody, TransferLine};
-use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::base::ids::{ChangeId, PeerId};
 use rialto_protocol::event::{Request, ServiceAction};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::format::amount;
@@ -84,22 +84,27 @@ pub async fn until_known(
 }
 
 pub async fn deploy(api: &Shared, app: &str, spec: &AppSpec, secrets: Secrets) -> Result<(), Problem> {
-    let body = DeployBody { change: new_change().hex(), spec: spec.clone(), resolve: false, asked: true };
+    deploy_as(api, new_change(), app, spec, secrets).await
+}
+
+pub async fn deploy_as(api: &Shared, id: ChangeId, app: &str, spec: &AppSpec, secrets: Secrets) -> Result<(), Problem> {
+    let body = DeployBody { change: id.hex(), spec: spec.clone(), resolve: false, asked: true };
     until_not_busy(|| apps::deploy_with(api.clone(), app.into(), body.clone(), secrets.clone())).await.map(drop)
 }
 
-pub async fn stop(api: &Shared, app: &str) -> Result<(), Problem> {
-    let change = new_change();
-    until_not_busy(|| api.change_services(change, app.into(), ServiceAction::Stop { service: None })).await.map(drop)
+pub async fn change(api: &Shared, id: ChangeId, app: &str, action: ServiceAction) -> Result<(), Problem> {
+    until_not_busy(|| api.change_services(id, app.into(), action.clone())).await.map(drop)
 }
 
-pub async fn start(api: &Shared, app: &str) -> Result<(), Problem> {
-    let change = new_change();
-    until_not_busy(|| api.change_services(change, app.into(), ServiceAction::Start { service: None })).await.map(drop)
+pub async fn stop(api: &Shared, app: &str) -> Result<(), Problem> {
+    change(api, new_change(), app, ServiceAction::Stop { service: None }).await
 }
 
 pub async fn remove(api: &Shared, app: &str) -> Result<(), Problem> {
-    let change = new_change();
+    remove_as(api, new_change(), app).await
+}
+
+pub async fn remove_as(api: &Shared, change: ChangeId, app: &str) -> Result<(), Problem> {
     until_not_busy(|| api.change(Request::Remove { change, author: api.user(), app: app.into() })).await.map(drop)
 }
 
@@ -113,12 +118,22 @@ pub async fn place(api: &Shared, volume: &str, machine: Option<String>) -> Resul
     planned.await?
 }
 
-/// Fills the volume of `plan` from a backup or a snapshot of the volume `of`. Returns the snapshot with its earlier data.
-pub async fn restore_volume(
+/// What a volume gets.
+pub struct Transfer<'a> {
+    /// The volume of which `from` is a backup or a snapshot.
+    pub of: &'a str,
+    pub from: &'a str,
+    /// The place of that backup, unless it is the usual one.
+    pub place: Option<&'a Place>,
+    /// Whether the transfer fails if the earlier data cannot stay.
+    pub must_keep: bool,
+}
+
+/// Fills the volume of `plan`. Returns the snapshot with its earlier data.
+pub async fn transfer(
     api: &Shared,
     plan: RestorePlan,
-    (of, from): (&str, &str),
-    place: Option<&Place>,
+    Transfer { of, from, place, must_keep }: Transfer<'_>,
     audience: &Audience,
 ) -> Result<Option<String>, Problem> {
     let mut body = RestoreBody::new(from);
@@ -126,6 +141,7 @@ pub async fn restore_volume(
     body.machine = Some(plan.peer.hex());
     body.from_target = place.cloned();
     body.reports_kept = true;
+    body.must_keep = must_keep;
     let restoring = async {
         let name = Segment(plan.name.clone());
         let response =
@@ -150,7 +166,7 @@ async fn follow_restore(mut replies: Replies, volume: &str, audience: &Audience)
     loop {
         match replies.next().await? {
             TransferLine::Note(note) => audience.note(format!("{volume}: {note}")).await,
-            TransferLine::Progress { done, .. } if reported.elapsed() > PROGRESS_INTERVAL => {
+            TransferLine::Progress { done, .. } if reported.elapsed() > audience.progress_interval() => {
                 audience.note(format!("{volume}: copied {}", amount(DISK_BYTES, done))).await;
                 reported = Instant::now();
             }

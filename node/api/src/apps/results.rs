@@ -71,6 +71,7 @@ pub struct ChangeOptions {
 enum Found {
     OfApp { id: String, app: AppId },
     Drain { id: String },
+    Restore { id: ChangeId, app: String },
 }
 
 /// Finds the only change that `digits` abbreviate. A drain names tasks of all namespaces, so others than cluster
@@ -78,6 +79,7 @@ enum Found {
 fn find(view: &View<'_>, digits: &str, is_admin: bool) -> Result<Option<Found>, Problem> {
     let mut matches: Vec<Found> =
         view.find_changes(digits).into_iter().map(|(id, app)| Found::OfApp { id, app }).collect();
+    matches.extend(view.find_restores(digits).into_iter().map(|(id, app)| Found::Restore { id, app }));
     if is_admin {
         matches.extend(view.find_drains(digits).into_iter().map(|id| Found::Drain { id }));
     }
@@ -112,6 +114,7 @@ pub async fn of_change(
         Ok(match &*found {
             Some(Found::OfApp { id, app }) => view.watch_change(app, id, watch),
             Some(Found::Drain { id }) => view.watch_drain(id),
+            Some(Found::Restore { id, app }) => view.restore_result(app, id),
             None => None,
         })
     };

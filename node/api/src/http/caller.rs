@@ -89,7 +89,12 @@ impl Caller {
 
     /// The daemon, when it has only a deployer's rights in a namespace.
     pub(crate) fn of_deployer(user: &str, namespace: &str) -> Self {
-        Self::new(Credential::new(Authority::Task(Scope::new(namespace, user, Role::Deployer))), namespace.into())
+        Self::of_role(user, namespace, Role::Deployer)
+    }
+
+    /// The daemon, when it continues the work of a user who had `role` in a namespace.
+    pub(crate) fn of_role(user: &str, namespace: &str, role: Role) -> Self {
+        Self::new(Credential::new(Authority::Task(Scope::new(namespace, user, role))), namespace.into())
     }
 
     /// The app and the service of a caller that uses a workload identity.

@@ -17,8 +17,15 @@ pub fn section() -> Section {
         ),
         get("/v1/apps/{app}/backups", DEPLOYER, backup::list).about("List the backups of an app. It need not exist."),
         post("/v1/apps/{app}/restore", DEPLOYER, restore::start).returns::<Ndjson<RecoveryLine>>().about(
-            "Stop an app, restore its volumes and its revision, and start it. It continues if the client disconnects.",
+            "Stop an app, restore its volumes and its revision, and start it. The cluster records the \
+             restore, so it continues if the client disconnects or this peer stops.",
         ),
+        get("/v1/apps/{app}/restore", DEPLOYER, restore::follow)
+            .returns::<Ndjson<RecoveryLine>>()
+            .about("Follow a restore that any peer has accepted, or show how it has ended."),
+        post("/v1/apps/{app}/restore/cancel", DEPLOYER, restore::cancel)
+            .returns::<Ndjson<RecoveryLine>>()
+            .about("Cancel an app's restore, and follow it until the app has its earlier data."),
         post("/v1/apps/{app}/drill", DEPLOYER, drill::start).returns::<Ndjson<RecoveryLine>>().about(
             "Restore an isolated copy of an app, check it and remove it. It ends if the client disconnects. If the \
                  same drill already runs, the response has its result. Any other drill of the app is awaited first.",

@@ -61,6 +61,7 @@ pub async fn restore(
     let permit = api.follower()?;
     let mut plan = catching_up(&api, identity, || plan(&api, name.clone(), body.machine.clone())).await?;
     plan.keeps_empty = body.reports_kept;
+    plan.must_keep = body.must_keep;
     let source = match is_snapshot_id(&body.from) {
         true => {
             let find = || find_snapshot(&there, &body.from, body.from_volume.as_deref());

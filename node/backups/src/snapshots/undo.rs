@@ -2,6 +2,7 @@
 
 use std::io;
 
+use rialto_data::base::ids::VolumeId;
 use rialto_data::model::Volume;
 use rialto_data::model::snapshots::{Origin, Snapshot};
 use rialto_node_block::MountedSnapshot;
@@ -25,6 +26,17 @@ pub struct Undo {
 }
 
 impl Snapshots {
+    /// The IDs of a volume's snapshots of replaced data, oldest first. A block volume knows them only once it is mounted.
+    pub async fn of_restores(&self, volume: VolumeId) -> io::Result<Vec<String>> {
+        if let Some(copies) = self.copies_of(volume) {
+            copies.mounted(volume).await?;
+        }
+
+        let this = self.clone();
+        let all = on_thread(move || Ok(this.list(volume))).await?;
+        Ok(all.into_iter().filter(|one| one.origin == Origin::Restore).map(|one| one.id).collect())
+    }
+
     /// Prepares to keep the data of a volume that no task uses. Returns `None` if the volume is empty, unless
     /// `keeps_empty`. It fails if the data takes more than `room` bytes.
     pub async fn prepare_undo(

@@ -1,5 +1,8 @@
 //! Lists the backups of a volume and reads one. The volume need not exist, and its machine may be down.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use std::sync::Arc;
 
 use rialto_node_backups::restic::{Cause, Download, Inventory, Restic, Target, VolumeArchive};
@@ -26,6 +29,8 @@ use crate::http::forward::Duplex;
 use crate::session_client::SessionClient;
 use crate::system_task::new_change;
 
+/// The interval between two notes during a download, which reports no progress. restic ends one that hangs by itself.
+const STILL_READING_INTERVAL: Duration = Duration::from_secs(120);
 /// The size of the marker that ends a tar archive.
 const END_BYTES: usize = 1_024;
 
@@ -212,6 +217,12 @@ pub async fn list(opened: Opened) -> Result<VolumeBackups, Problem> {
     Ok(list)
 }
 
+/// The ID of the backup of files that `latest` stands for, and a warning if that choice could surprise.
+pub async fn latest(opened: Opened) -> Result<(String, Option<String>), Problem> {
+    let chosen = choose(opened.inventory().await?, &opened.lineage, super::choice::LATEST, false)?;
+    Ok((chosen.backup.short_id(), chosen.warning))
+}
+
 /// Opens a session that yields a backup of files as the tar archive of a volume, like a copy session that reads `/`.
 /// `id` is `latest`, or the start of an ID.
 pub async fn open_backup(opened: Opened, id: &str) -> Result<Box<dyn Duplex>, Problem> {
@@ -262,10 +273,15 @@ async fn send(
         client.send(&Frame::ErrorOutput(format!("{note}\n").into_bytes())).await?;
     }
     if let Some(Staging { scoped, scratch }) = staging {
-        let filled = tokio::select! {
-            filled = staging::fill(restic, backup, backup.bytes.unwrap_or(0), scratch) => filled,
-            // The client sends nothing more until it leaves.
-            Err(problem) = client.receive() => return Err(problem),
+        let mut filling = pin!(staging::fill(restic, backup, backup.bytes.unwrap_or(0), scratch));
+        let filled = loop {
+            tokio::select! {
+                filled = &mut filling => break filled,
+                // The client sends nothing more until it leaves.
+                Err(problem) = client.receive() => return Err(problem),
+                () = tokio::time::sleep(STILL_READING_INTERVAL) => {}
+            }
+            client.send(&Frame::ErrorOutput(b"restic still downloads the backup\n".to_vec())).await?;
         };
         match filled {
             Ok(()) => return send_directory(scoped, scratch, client).await,

@@ -70,6 +70,9 @@ pub struct RestoreBody {
     /// volume too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reports_kept: bool,
+    /// Fails, and changes nothing, if the data that the restore replaces cannot stay as a snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub must_keep: bool,
 }
 
 impl RestoreBody {
@@ -81,6 +84,7 @@ impl RestoreBody {
             from_target: None,
             machine: None,
             reports_kept: false,
+            must_keep: false,
         }
     }
 }

@@ -70,9 +70,7 @@ fn begin(
     restore.asked_on = env.cx.me();
     restore.before = state_of(env, namespace, app, restore.before.take());
     if let Some(previous) = &previous {
-        restore.succeed(previous).map_err(|volume| {
-            RequestError::Invalid(format!("the unfinished restore has changed volume {volume}, which this one lacks"))
-        })?;
+        restore.succeed(previous).map_err(RequestError::Invalid)?;
     }
 
     let (per_volume, fixed) = GROWTH_BYTES;
@@ -95,12 +93,7 @@ fn begin(
 /// The services of an app at this moment, with the revision that the request has named.
 fn state_of(env: &Env, namespace: &str, app: &str, asked: Option<AppBefore>) -> Option<AppBefore> {
     let document = env.state.documents().get(env.state.app_named(namespace, app)?)?;
-    let mut before = AppBefore { revision: asked.and_then(|asked| asked.revision), ..AppBefore::default() };
-    for (name, service) in &document.spec.services {
-        let names = if service.replicas > 0 { &mut before.running } else { &mut before.stopped };
-        names.insert(name.clone());
-    }
-    Some(before)
+    Some(AppBefore::of(&document.spec, asked.and_then(|asked| asked.revision)))
 }
 
 /// Forgets the oldest result if the namespace has as many as it may keep.

@@ -41,6 +41,8 @@ const EXPECTED: &str = "
     POST   /v1/apps/{app}/images              deployer
     POST   /v1/apps/{app}/restart             deployer
     POST   /v1/apps/{app}/restore             deployer
+    GET    /v1/apps/{app}/restore             deployer
+    POST   /v1/apps/{app}/restore/cancel      deployer
     GET    /v1/apps/{app}/result              viewer
     POST   /v1/apps/{app}/rollback            deployer
     GET    /v1/apps/{app}/rollout             viewer

@@ -67,7 +67,8 @@ pub(super) async fn restore(
 
     for (volume, from) in &plan.volumes {
         let place = steps::place(api, &volume_of_copy(volume, app, copy), None).await?;
-        steps::restore_volume(api, place, (volume, from), None, audience).await?;
+        let transfer = steps::Transfer { of: volume, from, place: None, must_keep: false };
+        steps::transfer(api, place, transfer, audience).await?;
     }
     Ok(())
 }

@@ -31,7 +31,10 @@ impl Restore {
         for (volume, theirs) in self.volumes.iter_mut().zip(&other.volumes) {
             volume.stage = volume.stage.max(theirs.stage);
             volume.attempts = volume.attempts.max(theirs.attempts);
-            volume.older_snapshots = volume.older_snapshots.take().or_else(|| theirs.older_snapshots.clone());
+            if volume.older_snapshots.is_none() {
+                volume.former = theirs.former;
+                volume.older_snapshots.clone_from(&theirs.older_snapshots);
+            }
             volume.kept = volume.kept.take().or_else(|| theirs.kept.clone());
         }
 

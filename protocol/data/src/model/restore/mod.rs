@@ -22,6 +22,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::AppSpec;
 use super::access::Role;
 use super::setting::Topic;
 use crate::api::{ChangeState, ErrorCode};
@@ -102,6 +103,22 @@ pub struct AppBefore {
     pub stopped: BTreeSet<String>,
 }
 
+impl AppBefore {
+    pub fn of(spec: &AppSpec, revision: Option<String>) -> Self {
+        let mut before = Self { revision, ..Self::default() };
+        for (name, service) in &spec.services {
+            let names = if service.replicas > 0 { &mut before.running } else { &mut before.stopped };
+            names.insert(name.clone());
+        }
+        before
+    }
+
+    /// Whether the user had stopped a service, while other services ran.
+    pub fn is_held_back(&self, service: &str) -> bool {
+        !self.running.is_empty() && self.stopped.contains(service)
+    }
+}
+
 /// One volume of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRestore {
@@ -139,7 +156,39 @@ pub enum Stage {
     Returned,
 }
 
+/// Where the data is that a volume had before the restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EarlierData {
+    InPlace,
+    InSnapshot(String),
+    /// It had none, because the restore has created this volume.
+    Absent(VolumeId),
+    /// It may have been replaced without a snapshot.
+    Lost,
+}
+
 impl VolumeRestore {
+    /// Finds the earlier data, given the volume that has the name now and its snapshots of replaced data, oldest first.
+    ///
+    /// Unless the user was told otherwise, no attempt replaces the data without a snapshot. So the lack of a new snapshot
+    /// proves that an interrupted attempt has changed nothing.
+    pub fn earlier_data(&self, present: Option<VolumeId>, snapshots: &[String]) -> EarlierData {
+        let Some(older) = &self.older_snapshots else { return EarlierData::InPlace };
+        if let Some(kept) = &self.kept {
+            return EarlierData::InSnapshot(kept.clone());
+        }
+
+        match (self.former, present) {
+            (None, None) => EarlierData::InPlace,
+            (None, Some(created)) => EarlierData::Absent(created),
+            _ if self.former != present || self.may_discard || self.stage == Stage::Replaced => EarlierData::Lost,
+            _ => {
+                let first = snapshots.iter().find(|snapshot| !older.contains(*snapshot));
+                first.cloned().map_or(EarlierData::InPlace, EarlierData::InSnapshot)
+            }
+        }
+    }
+
     /// Whether it may have other data than before the restore.
     pub fn is_touched(&self) -> bool {
         self.older_snapshots.is_some() && self.stage != Stage::Returned
@@ -188,7 +237,7 @@ pub struct PastRestore {
 }
 
 impl Restore {
-    /// A request for a restore. The brain adds the time, the peer and the state of the app.
+    /// A request for a restore. The brain adds the time, the peer and what runs now.
     pub fn new(id: ChangeId, author: &str, role: Role, source: RestoreSource, volumes: Vec<VolumeRestore>) -> Self {
         Self {
             id,
@@ -246,7 +295,7 @@ impl Restore {
     pub fn resumes(&self, service: &str) -> bool {
         self.before.as_ref().is_none_or(|before| match self.is_aborted {
             true => before.running.contains(service),
-            false => before.running.is_empty() || !before.stopped.contains(service),
+            false => !before.is_held_back(service),
         })
     }
 

@@ -9,7 +9,12 @@ fn restore(id: u8, names: &[&str]) -> Restore {
 }
 
 fn attempt(volume: &str) -> RestoreUpdate {
-    RestoreUpdate::Attempt { volume: volume.into(), snapshots: BTreeSet::new(), kept: None }
+    RestoreUpdate::Attempt {
+        volume: volume.into(),
+        present: Some(VolumeId([1; 16])),
+        snapshots: ["snap-0".into()].into(),
+        kept: None,
+    }
 }
 
 fn replace(restore: &mut Restore, volume: &str, kept: Option<&str>) {
@@ -69,7 +74,10 @@ fn a_cancellation_during_a_transfer_holds_the_volumes_until_they_are_back() {
 fn a_restore_that_replaces_an_unfinished_one_undoes_both() {
     let mut first = restore(1, &["db", "uploads"]);
     replace(&mut first, "db", Some("snap-1"));
-    assert_eq!(restore(2, &["uploads"]).succeed(&first), Err("db".into()));
+    assert_eq!(
+        restore(2, &["uploads"]).succeed(&first),
+        Err("the unfinished restore has changed volume db, which this one lacks".into())
+    );
 
     let mut second = restore(2, &["db", "uploads"]);
     second.succeed(&first).unwrap();
@@ -92,4 +100,23 @@ fn of_two_concurrent_restores_one_continues_and_reports_the_other() {
     let merged = Restore::merged([winner.clone(), loser]).unwrap();
     assert_eq!(merged.id, winner.id);
     assert!(merged.is_in_conflict() && merged.volumes[0].is_touched());
+}
+
+#[test]
+fn the_snapshots_tell_what_an_interrupted_attempt_has_done() {
+    let same = Some(VolumeId([1; 16]));
+    let other = VolumeId([2; 16]);
+    let snapshots = ["snap-0", "snap-1", "snap-2"].map(String::from);
+    let mut one = restore(1, &["db"]);
+    one.apply(attempt("db"), 2).unwrap();
+
+    let db = &mut one.volumes[0];
+    assert_eq!(db.earlier_data(same, &snapshots[..1]), EarlierData::InPlace);
+    assert_eq!(db.earlier_data(same, &snapshots), EarlierData::InSnapshot("snap-1".into()));
+    assert_eq!(db.earlier_data(Some(other), &snapshots), EarlierData::Lost);
+
+    db.may_discard = true;
+    assert_eq!(db.earlier_data(same, &snapshots[..1]), EarlierData::Lost);
+    db.former = None;
+    assert_eq!(db.earlier_data(Some(other), &snapshots), EarlierData::Absent(other));
 }

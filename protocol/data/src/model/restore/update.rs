@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{PastRestore, Release, Restore, RestoreEnd, Stage, VolumeRestore, Withdrawal};
 use crate::api::{ChangeState, listed};
+use crate::base::ids::VolumeId;
 
 /// The number of notes that a record keeps.
 pub(super) const NOTES_MAX: usize = 16;
@@ -20,7 +21,8 @@ pub enum RestoreUpdate {
     /// An attempt to replace the volume whose turn it is begins. It must be durable before the data changes.
     Attempt {
         volume: String,
-        /// The snapshots of restores that the volume has now.
+        /// The volume that has the name now, and its snapshots of restores.
+        present: Option<VolumeId>,
         snapshots: BTreeSet<String>,
         /// The snapshot in which an interrupted attempt has left the earlier data.
         kept: Option<String>,
@@ -58,6 +60,17 @@ fn bounded(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
+impl VolumeRestore {
+    fn attempt(&mut self, present: Option<VolumeId>, snapshots: BTreeSet<String>, kept: Option<String>) {
+        if self.older_snapshots.is_none() {
+            self.former = present;
+            self.older_snapshots = Some(snapshots);
+        }
+        self.attempts += 1;
+        self.kept = self.kept.take().or(kept);
+    }
+}
+
 impl Restore {
     /// Records a step at the time `now`. Fails if the restore has moved on, so that the step no longer applies.
     pub fn apply(&mut self, update: RestoreUpdate, now: u64) -> Result<(), &'static str> {
@@ -72,7 +85,12 @@ impl Restore {
             RestoreUpdate::End(_) => return Err("it has not started the app"),
             _ if !self.holds_app() => return Err("it has ended"),
             RestoreUpdate::Stopped => self.is_stopped = true,
-            RestoreUpdate::Attempt { volume, snapshots, kept } => self.attempt(&volume, snapshots, kept)?,
+            RestoreUpdate::Attempt { .. } if !self.is_stopped || self.withdrawal.is_some() => {
+                return Err("it does not go forward");
+            }
+            RestoreUpdate::Attempt { volume, present, snapshots, kept } => {
+                self.in_turn(&volume)?.attempt(present, snapshots, kept);
+            }
             RestoreUpdate::Replaced { volume, kept } => self.complete(&volume, kept)?,
             RestoreUpdate::Withdraw(_) if self.is_complete() => return Err("it has replaced all volumes"),
             RestoreUpdate::Withdraw(withdrawal) => self.withdraw(Some(withdrawal)),
@@ -111,18 +129,6 @@ impl Restore {
     fn going_back(&mut self, name: &str) -> Result<&mut VolumeRestore, &'static str> {
         let is_aborted = self.is_aborted;
         self.volumes.iter_mut().find(|volume| is_aborted && volume.name == name).ok_or("it does not go back")
-    }
-
-    fn attempt(&mut self, name: &str, snapshots: BTreeSet<String>, kept: Option<String>) -> Result<(), &'static str> {
-        if !self.is_stopped || self.withdrawal.is_some() {
-            return Err("it does not go forward");
-        }
-
-        let volume = self.in_turn(name)?;
-        volume.attempts += 1;
-        volume.older_snapshots.get_or_insert(snapshots);
-        volume.kept = volume.kept.take().or(kept);
-        Ok(())
     }
 
     /// A withdrawal that has arrived during the transfer still counts, because no peer has seen the volume complete.
@@ -193,12 +199,12 @@ impl Restore {
     }
 
     /// Makes this the restore after `previous`. If that one is unfinished, this one goes back to the app before both.
-    /// Fails with a volume that `previous` has changed, and that this one would leave as it is.
+    /// Fails if this one lacks a volume that `previous` has changed.
     pub fn succeed(&mut self, previous: &Restore) -> Result<(), String> {
         if previous.holds_app() {
             let mut touched = previous.volumes.iter().filter(|volume| volume.is_touched());
             if let Some(left) = touched.find(|volume| self.volume(&volume.name).is_none()) {
-                return Err(left.name.clone());
+                return Err(format!("the unfinished restore has changed volume {}, which this one lacks", left.name));
             }
             self.inherit(previous);
             self.before = previous.before.clone();
@@ -220,7 +226,7 @@ impl Restore {
         for volume in &mut self.volumes {
             let Some(touched) = other.volume(&volume.name).filter(|one| one.is_touched()) else { continue };
             volume.former = touched.former;
-            volume.may_discard |= touched.may_discard;
+            volume.may_discard |= touched.may_discard || touched.stage == Stage::Replaced && touched.kept.is_none();
             volume.was_unused = touched.was_unused;
             volume.older_snapshots.clone_from(&touched.older_snapshots);
             volume.kept = touched.kept.clone().or(volume.kept.take());

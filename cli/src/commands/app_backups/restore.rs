@@ -1,0 +1,178 @@
+//! `rialto app restore`. The cluster does the work, so the command may lose its peer and follow the restore again.
+
+use std::time::Duration;
+
+use rialto_client::{Client, Error, Lines};
+use rialto_protocol::model::snapshots::REPLACED_HOURS;
+use rialto_recovery::api::{AppRestoreBody, CancelRestoreBody, RESTORE_VERDICT, RecoveryLine};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::{follow, interrupted, place_of, refusal};
+use crate::args::RestoreApp;
+use crate::commands::change::{Awaited, Before, Subject};
+use crate::commands::deadline::Deadline;
+use crate::exit::Failure;
+use crate::output::{Output, one_line, report};
+use crate::prompt;
+
+/// How long the command tries to reach a peer again, and the pause between its attempts.
+const RECONNECT_TIME: Duration = Duration::from_secs(30);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
+
+pub async fn restore(client: &Client, out: Output, asked: RestoreApp) -> Result<(), Failure> {
+    let RestoreApp {
+        app,
+        from,
+        revision,
+        place,
+        dry_run,
+        yes,
+        detach,
+        background,
+        follow: is_follow,
+        cancel,
+        force,
+        timeout,
+    } = asked;
+    if cancel {
+        return cancel_restore(client, out, &app, (force, yes)).await;
+    }
+
+    let mut body = AppRestoreBody::default();
+    body.from = Some(from);
+    body.revision = revision;
+    body.place = place_of(place);
+    body.reports_id = true;
+    if dry_run || !is_follow && prompt::is_interactive() && !yes {
+        body.dry_run = true;
+        let RecoveryLine::Planned { from } = follow(client.restore_app(&app, &body).await, true).await? else {
+            return Err(interrupted("nothing was changed"));
+        };
+        if dry_run {
+            return out.data(&json!({ "from": from }), String::new);
+        }
+        prompt::confirm(&format!("stop {app} and replace its data?"), yes)?;
+
+        // A newer backup must not take the place of the confirmed one.
+        body.from = Some(from);
+        body.dry_run = false;
+    }
+
+    let lines = if is_follow { client.follow_restore(&app, None).await } else { client.restore_app(&app, &body).await };
+    let mut progress = Progress { client, app: &app, id: None, shown: Vec::new() };
+    let outcome = progress.follow(lines.map_err(refusal)?, background).await?;
+    let id = progress.id;
+
+    let Outcome::Restored { undo } = outcome else {
+        report(format!("follow it with `rialto app restore {app} --follow`"));
+        return out.data(&json!({ "change": id }), String::new);
+    };
+    report(format!("restored {app}"));
+    if let Some(undo) = &undo {
+        report(format!("for {REPLACED_HOURS} hours, `{}` undoes this", one_line(undo)));
+    }
+    out.data(&json!({ "undo": undo, "change": id }), String::new)?;
+    if detach {
+        return Ok(());
+    }
+
+    let wait = async |deadline: &Deadline| {
+        let before = Before::read(client, &app).await;
+        // An older peer records no restore.
+        let subject = id.as_deref().map_or(Subject::Definition, Subject::Change);
+        let awaited = Awaited { subject, names: std::slice::from_ref(&app), before: &before };
+        awaited.wait(client, deadline).await.end
+    };
+    Deadline::enforce(timeout, wait).await
+}
+
+async fn cancel_restore(client: &Client, out: Output, app: &str, (force, yes): (bool, bool)) -> Result<(), Failure> {
+    if force && prompt::is_interactive() {
+        prompt::confirm(&format!("end the restore of {app}, although its volumes may not agree?"), yes)?;
+    }
+
+    let mut body = CancelRestoreBody::default();
+    body.force = force;
+    let RecoveryLine::Cancelled { outcome } = follow(client.cancel_restore(app, &body).await, true).await? else {
+        return Err(interrupted(how_to_follow(app)));
+    };
+    report(format!("cancelled the restore of {app}: {}", one_line(&outcome)));
+    out.data(&json!({ "outcome": outcome }), String::new)
+}
+
+fn how_to_follow(app: &str) -> String {
+    format!("the cluster continues by itself; `rialto app restore {app} --follow` shows the result")
+}
+
+enum Outcome {
+    /// The restore goes on in the background.
+    Accepted,
+    Restored {
+        undo: Option<String>,
+    },
+}
+
+/// What the command has seen of a restore.
+struct Progress<'a> {
+    client: &'a Client,
+    app: &'a str,
+    /// `None` until the cluster has recorded the restore.
+    id: Option<String>,
+    /// The last notes. A new stream begins with some of them.
+    shown: Vec<String>,
+}
+
+impl Progress<'_> {
+    const SHOWN_MAX: usize = 32;
+
+    async fn follow(&mut self, mut lines: Lines<RecoveryLine>, background: bool) -> Result<Outcome, Failure> {
+        let mut repeated = Vec::new();
+        let mut lost_at = None;
+        loop {
+            match lines.next().await {
+                Ok(Some(RecoveryLine::Accepted { id })) => {
+                    if self.id.replace(id.clone()).is_none() {
+                        report(format!("change {}", one_line(&id)));
+                    }
+                    if background {
+                        return Ok(Outcome::Accepted);
+                    }
+                }
+                Ok(Some(RecoveryLine::Note(note))) if repeated.contains(&note) => {}
+                Ok(Some(RecoveryLine::Note(note))) => {
+                    report(one_line(&note));
+                    self.shown.push(note);
+                    self.shown.drain(..self.shown.len().saturating_sub(Self::SHOWN_MAX));
+                    lost_at = None;
+                }
+                Ok(Some(RecoveryLine::Restored { undo })) => return Ok(Outcome::Restored { undo }),
+                Ok(Some(RecoveryLine::Failed(body)))
+                    if self.id.is_none() || body.place.as_deref() == Some(RESTORE_VERDICT) =>
+                {
+                    return Err(Error::Refused(body).into());
+                }
+                Ok(Some(RecoveryLine::Failed(_)) | None) | Err(_) => {
+                    lines = self.reconnect(*lost_at.get_or_insert_with(Instant::now)).await?;
+                    repeated.clone_from(&self.shown);
+                }
+                Ok(Some(_)) => {}
+            }
+        }
+    }
+
+    async fn reconnect(&self, lost_at: Instant) -> Result<Lines<RecoveryLine>, Failure> {
+        let app = self.app;
+        let Some(id) = &self.id else {
+            return Err(interrupted(format!("`rialto status` shows whether the restore of {app} has begun")));
+        };
+
+        while lost_at.elapsed() < RECONNECT_TIME {
+            sleep(RECONNECT_PAUSE).await;
+            if let Ok(lines) = self.client.follow_restore(app, Some(id)).await {
+                return Ok(lines);
+            }
+        }
+        Err(interrupted(how_to_follow(app)))
+    }
+}
