@@ -29,11 +29,13 @@ pub(super) struct Packing {
     /// The first path of each hard-linked inode.
     links: HashMap<(u64, u64), PathBuf>,
     skips_holes: bool,
+    /// The local paths that stay out of the archive.
+    pub omitted: Vec<PathBuf>,
 }
 
 impl Packing {
     pub fn new(skips_holes: bool) -> Self {
-        Self { links: HashMap::new(), skips_holes }
+        Self { links: HashMap::new(), skips_holes, omitted: Vec::new() }
     }
 }
 
@@ -293,7 +295,9 @@ pub(super) fn add_content(
     let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", dir.display()));
     for entry in fs::read_dir(dir).map_err(with_path)? {
         let (name, path) = entry.map(|entry| (entry.file_name(), entry.path())).map_err(with_path)?;
-        add(archive, &path, &fs::symlink_metadata(&path)?, &as_path.join(name), packing)?;
+        if !packing.omitted.contains(&path) {
+            add(archive, &path, &fs::symlink_metadata(&path)?, &as_path.join(name), packing)?;
+        }
     }
     Ok(())
 }

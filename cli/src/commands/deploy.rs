@@ -3,7 +3,7 @@
 //! `file` loads the Compose files, `paths` transfers the local paths that they mount, `build` builds their images, and
 //! `secrets` stores their secrets. `admission` finds a refusal before anything is changed, and `origin` detects
 //! another project of the same name. `older_peer` omits what an older peer would refuse. `selection` limits
-//! the deploy to some services.
+//! the deploy to some services. `passwords` keeps the backups' password out of builds and mounted directories.
 //!
 //! While the command waits for the change's result, `progress` and `tree` report progress.
 
@@ -14,6 +14,7 @@ mod local_files;
 pub mod offline;
 pub mod older_peer;
 pub mod origin;
+pub mod passwords;
 pub mod paths;
 mod problems;
 pub mod progress;

@@ -11,7 +11,8 @@ pub struct Ignore {
 }
 
 impl Ignore {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    /// Reads the text of an ignore file.
+    pub fn parse(text: &str) -> Result<Self, String> {
         let mut patterns = Vec::new();
         let mut exceptions = Vec::new();
         for line in text.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with('#')) {

@@ -125,6 +125,7 @@ pub async fn run(
             }
         };
         let Some(named) = loaded.spec.services.get(&service).map(|service| service.image.clone()) else { continue };
+        loaded.passwords.refuse_build(&loaded.dir, &service, &build)?;
         let peer = built.architecture.as_deref();
         let local = match done.iter().find(|(other, _)| *other == build) {
             Some((_, local)) => local.clone(),

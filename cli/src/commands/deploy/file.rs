@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::local_files::{LocalFiles, text};
 use super::origin::Origin;
+use super::passwords::PasswordFiles;
 use super::problems::grouped;
 use crate::args::AppFiles;
 use crate::exit::{Exit, Failure};
@@ -36,6 +37,8 @@ pub struct LoadedApp {
     pub builds: BTreeMap<String, Build>,
     /// The secrets to set before the deploy.
     pub secrets: ToSet,
+    /// A deploy of some services drops secrets, but must still know these files.
+    pub passwords: PasswordFiles,
     /// Settings that Rialto ignores. `conditions` holds those that a machine has to allow.
     pub warnings: Vec<Problem>,
     pub conditions: Vec<Problem>,
@@ -77,7 +80,8 @@ pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
         None => name_from_dir(&first)?,
     };
     super::build::name_images(&app, &mut spec, &builds);
-    Ok(LoadedApp { app, spec, dir, origin, builds, secrets, warnings, conditions })
+    let passwords = PasswordFiles::of(&spec, &secrets);
+    Ok(LoadedApp { app, spec, dir, origin, builds, secrets, passwords, warnings, conditions })
 }
 
 fn options_of(files: &AppFiles) -> Options {

@@ -56,15 +56,17 @@ struct Directory {
     source: String,
     path: PathBuf,
     volume: String,
+    /// The files in it that stay out of the volume.
+    omitted: Vec<PathBuf>,
 }
 
 impl LocalPaths {
     /// Replaces the local paths in the app's spec, as for a first deploy.
     pub fn offline(loaded: &mut LoadedApp) -> Result<Self, Failure> {
         let (mut paths, directories) = Self::resolve(loaded, &[], None)?;
-        for Directory { source, path, volume } in directories {
+        for Directory { source, path, volume, omitted } in directories {
             if path.exists() {
-                check_seed(&source, &path, &volume, Seed::read(&path))?;
+                check_seed(&source, &path, &volume, Seed::read_without(&path, &omitted))?;
             }
             let content = if path.exists() { "filled once from the local directory" } else { "empty at first" };
             paths.note(format!("{source} becomes the volume {volume}, {content}; {VOLUME_EFFECT}"));
@@ -98,7 +100,7 @@ impl LocalPaths {
         volumes: &[VolumeRow],
         deployed: Option<&AppSpec>,
     ) -> Result<(Self, Vec<Directory>), Failure> {
-        let LoadedApp { app, spec, dir, .. } = loaded;
+        let LoadedApp { app, spec, dir, passwords, .. } = loaded;
         for (source, may_create) in sources(spec) {
             check(&source, &locate(dir, &source)?, may_create)?;
         }
@@ -114,9 +116,14 @@ impl LocalPaths {
         paths.notes = ignored;
         for (source, role) in roles {
             let path = locate(dir, &source)?;
+            let omitted = passwords.below(&path);
+            for file in &omitted {
+                paths.note(format!("{source} is sent without {}, which has the backups' password", file.display()));
+            }
+
             let (holes, writes) = match role {
                 Role::Volume { name } => {
-                    directories.push(Directory { source, path, volume: format!("{own}{name}") });
+                    directories.push(Directory { source, path, volume: format!("{own}{name}"), omitted });
                     continue;
                 }
                 Role::Within { volume, subpath } => {
@@ -129,7 +136,8 @@ impl LocalPaths {
                 }
                 _ => (Vec::new(), "; tasks write to a separate copy on each machine".into()),
             };
-            let shipment = Shipment::read(&source, &path, &holes).map_err(|error| refused(&source, &error))?;
+            let shipment =
+                Shipment::read(&source, &path, &holes, &omitted).map_err(|error| refused(&source, &error))?;
             local_paths::set_digest(spec, &source, &shipment.digest);
             let services = deployed.into_iter().flat_map(|spec| spec.services.values());
             let mut before = services.flat_map(|service| &service.container.mounts.shipped);
@@ -153,7 +161,7 @@ impl LocalPaths {
     async fn compare_directory(
         &mut self,
         client: &Client,
-        Directory { source, path, volume }: Directory,
+        Directory { source, path, volume, omitted }: Directory,
         row: Option<&VolumeRow>,
         deadline: Option<&Deadline>,
     ) -> Result<(), Failure> {
@@ -162,7 +170,7 @@ impl LocalPaths {
             // An interrupted copy leaves an empty volume that no service mounts.
             Some(row) => row.state == "here" && row.services.is_empty() && seed::is_empty(client, &volume).await?,
         };
-        let read = || untimed(deadline, || Seed::read(&path));
+        let read = || untimed(deadline, || Seed::read_without(&path, &omitted));
         if is_new && path.exists() {
             let seed = check_seed(&source, &path, &volume, read())?;
             self.note(format!(

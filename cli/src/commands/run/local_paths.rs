@@ -34,6 +34,7 @@ pub async fn transfer(client: &Client, app: &str, spec: AppSpec) -> Result<AppSp
         origin: Default::default(),
         builds: Default::default(),
         secrets: Default::default(),
+        passwords: Default::default(),
         warnings: Vec::new(),
         conditions: Vec::new(),
     };

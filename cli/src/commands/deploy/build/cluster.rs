@@ -68,7 +68,7 @@ impl<'a> Cluster<'a> {
     ) -> Result<String, Failure> {
         let spec = loaded.spec.services.get(service).ok_or_else(|| failed("the app has no such service"))?;
         let (mut request, directories) = BuildRequest::read(build, spec, &Files(&loaded.dir)).map_err(failed)?;
-        let context = Context::new(&loaded.dir, directories)?;
+        let context = Context::new(&loaded.dir, directories, loaded.passwords.clone())?;
         request.digest = self.deadline.excluding(|| pack(&context, None)).map_err(failed)?;
         request.current = current;
         request.images.extend(self.built.clone());

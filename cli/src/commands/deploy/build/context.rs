@@ -1,4 +1,4 @@
-//! Packs the directories of a build as one tar archive, without their ignored files.
+//! Packs the directories of a build as one tar archive, without their ignored files and the backups' password.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read, Write};
@@ -9,28 +9,36 @@ use rialto_builds::{Directory, Ignore};
 use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
 
+use crate::commands::deploy::passwords::PasswordFiles;
 use crate::commands::deploy::paths::locate;
 use crate::exit::Failure;
 
 #[derive(Clone)]
-pub struct Context(Vec<(PathBuf, Ignore)>);
+pub struct Context {
+    directories: Vec<(PathBuf, Ignore)>,
+    passwords: PasswordFiles,
+}
 
 impl Context {
     /// `dir` is the app's directory.
-    pub fn new(dir: &Path, directories: Vec<Directory>) -> Result<Self, Failure> {
+    pub fn new(dir: &Path, directories: Vec<Directory>, passwords: PasswordFiles) -> Result<Self, Failure> {
         let located = directories.into_iter().map(|one| Ok((locate(dir, &one.path)?, one.ignore)));
-        located.collect::<Result<_, _>>().map(Self)
+        Ok(Self { directories: located.collect::<Result<_, Failure>>()?, passwords })
     }
 
     /// Also hashes everything but the files' times.
     pub fn pack(&self, to: impl Write, hash: &mut Sha256) -> io::Result<()> {
         let mut archive = Builder::new(to);
-        for (number, (root, ignore)) in self.0.iter().enumerate() {
+        for (number, (root, ignore)) in self.directories.iter().enumerate() {
+            let passwords = self.passwords.below(root);
             let mut left = vec![PathBuf::from(".")];
             while let Some(inner) = left.pop() {
                 let path = root.join(&inner);
                 let named = |error: io::Error| io::Error::other(format!("cannot read {}: {error}", path.display()));
                 let text = inner.strip_prefix(".").unwrap_or(&inner).to_string_lossy();
+                if passwords.iter().any(|file| file == Path::new(&*text)) {
+                    continue;
+                }
                 let is_kept = text.is_empty() || !ignore.excludes(&text);
                 if !is_kept && !ignore.may_keep_below(&text) {
                     continue;

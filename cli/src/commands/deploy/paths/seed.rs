@@ -46,12 +46,19 @@ pub struct Seed {
     files: u64,
     bytes: u64,
     skips_holes: bool,
+    /// The files that stay out of the volume, relative to `root`.
+    omitted: Vec<PathBuf>,
     /// The first symlink to something that exists outside the directory. A link to nothing is meant for the container.
     pub escaping_link: Option<PathBuf>,
 }
 
 impl Seed {
     pub fn read(root: &Path) -> io::Result<Self> {
+        Self::read_without(root, &[])
+    }
+
+    /// Like [`Seed::read`], as if the `omitted` files did not exist.
+    pub fn read_without(root: &Path, omitted: &[PathBuf]) -> io::Result<Self> {
         let (mut hash, mut budget) = (Sha256::new(), HASHED_BYTES_MAX);
         let mut seed = Self {
             root: root.into(),
@@ -60,9 +67,13 @@ impl Seed {
             files: 0,
             bytes: 0,
             skips_holes: false,
+            omitted: omitted.to_vec(),
             escaping_link: None,
         };
         walk(root, &mut |inner, found| {
+            if omitted.iter().any(|file| file == inner) {
+                return Ok(false);
+            }
             let path = root.join(inner);
             seed.entries += 1;
             hash.update(inner.as_os_str().as_bytes());
@@ -134,6 +145,7 @@ impl Seed {
         header.set_size(0);
         archive.append_data(&mut header, ".", io::empty())?;
         let mut packing = cp::Packing::new(self.skips_holes);
+        packing.omitted = self.omitted.iter().map(|file| self.root.join(file)).collect();
         if let Err(error) = cp::add_content(&mut archive, &self.root, Path::new(""), &mut packing) {
             // A builder that is dropped ends its archive, which would make a partial copy look complete.
             *archive.get_mut() = Box::new(io::sink());
@@ -178,4 +190,26 @@ async fn fingerprint(client: &Client, volume: &str) -> Result<Option<Vec<u8>>, F
     let Some(root) = archive.entries()?.next() else { return Ok(None) };
     let attributes = cp::attributes(&mut root?);
     Ok(attributes.into_iter().find(|(name, _)| name == FINGERPRINT).map(|(_, value)| value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_omitted_file_is_neither_sent_nor_compared() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("page"), "text").unwrap();
+        let before = Seed::read(dir.path()).unwrap();
+
+        fs::write(dir.path().join("backup.env"), "word").unwrap();
+        let seed = Seed::read_without(dir.path(), &["backup.env".into()]).unwrap();
+        assert_eq!(seed.fingerprint, before.fingerprint);
+
+        let archive = tempfile::NamedTempFile::new().unwrap();
+        seed.pack(archive.reopen().unwrap()).unwrap();
+        let mut archive = tar::Archive::new(archive.reopen().unwrap());
+        let names = Vec::from_iter(archive.entries().unwrap().map(|entry| entry.unwrap().path().unwrap().into_owned()));
+        assert_eq!(names, [".", "page"].map(PathBuf::from));
+    }
 }

@@ -86,9 +86,10 @@ impl Entry {
 }
 
 impl Shipment {
-    /// Reads `root`. A missing path is an empty directory, and so are the `holes` in it.
-    pub fn read(source: &str, root: &Path, holes: &[String]) -> io::Result<Self> {
-        let entries = list(root, holes)?;
+    /// Reads `root`. A missing path is an empty directory, and so are the `holes` in it. The `omitted` files stay out.
+    pub fn read(source: &str, root: &Path, holes: &[String], omitted: &[PathBuf]) -> io::Result<Self> {
+        let mut entries = list(root, holes)?;
+        entries.retain(|entry| !omitted.contains(&entry.path));
         let mut layers: Vec<Layer> = Vec::new();
         for (at, entry) in entries.iter().enumerate() {
             if at + 1 == entries.len() || (layers.len() + 1 < LAYERS_MAX && entry.ends_layer()) {
