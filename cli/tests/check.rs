@@ -114,7 +114,90 @@ fn a_route_is_not_guessed_among_several_servers() {
 }
 
 #[test]
-fn a_route_replaces_only_port_80() {
+fn the_patch_closes_or_names_a_port_of_plain_http() {
+    for (keys, stays_open) in [
+        ("ports: ['8000:8000']", false),
+        ("ports: ['8000']", false),
+        ("ports: ['80:8000', '0.0.0.0:81:8000']", false),
+        ("ports: ['192.0.2.1:8000:8000']", true),
+        ("ports: ['8000-8001:8000-8001']", true),
+        ("ports: ['8000:8000', '3000:3000']", true),
+        ("ports: ['8000:8000'], network_mode: host", true),
+    ] {
+        let mut project = Project::of(&format!("services: {{web: {{{READY}, {keys}}}}}"));
+        let said = project.run("check --patch --host web:8000=a.test").2;
+        assert_eq!(said.contains("still publishes"), stays_open, "{keys}: {said}");
+
+        let first = project.patch("--host web:8000=a.test");
+        let is_open = first.services["web"].ports.iter().any(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()));
+        assert_eq!(is_open, stays_open, "{keys}");
+        assert_eq!(project.check().1.contains(&"no_https shop.web".to_string()), stays_open, "{keys}");
+        assert_eq!(project.patch(""), first);
+    }
+}
+
+#[test]
+fn the_patch_syncs_the_data_that_no_known_database_owns() {
+    let mut project = Project::of(
+        "services:
+  web: {image: web, volumes: ['./media:/media', 'mirror:/m', 'own:/own', 'db:/db:ro']}
+  db: {image: postgres, volumes: ['db:/var/lib/postgresql/data', 'dumps:/dumps']}
+  queue: {image: redis, volumes: ['queue:/data']}
+volumes: {db: {}, dumps: {}, queue: {}, mirror: {x-rialto: {copies: 2}}, own: {x-rialto: {accept: [unflushed_writes]}}}",
+    );
+    let unflushed =
+        |project: &Project| Vec::from_iter(project.check().1.into_iter().filter(|one| one.starts_with("unflushed")));
+    assert_eq!(unflushed(&project), ["unflushed_writes shop/mirror"]);
+    let said = project.run("check --patch").2;
+    assert!(said.contains("much slower") && said.contains("appendonly"), "{said}");
+
+    let first = project.patch("");
+    let volumes = first.services.values().flat_map(|service| service.options().volumes());
+    let synced = BTreeSet::from_iter(volumes.filter(|(_, options)| options.sync_always).map(|(path, _)| path));
+    assert_eq!(synced, ["/dumps", "/m", "/media"].into());
+    assert_eq!(unflushed(&project), ["unflushed_writes shop/queue"]);
+    assert_eq!(project.patch(""), first);
+}
+
+#[test]
+fn data_that_a_failure_would_lose_has_a_finding() {
+    let daily = "x-rialto: {schedule: '@daily'}";
+    for (keys, expected) in [
+        ("volumes: [/data], deploy: {mode: global}", "local_data shop.db"),
+        ("volumes: ['/srv:/data'], deploy: {replicas: 0}", "local_data shop.db"),
+        (&format!("volumes: [/data], {daily}"), "local_data shop.db"),
+        ("volumes: ['./compose.yaml:/state'], deploy: {replicas: 2}", "local_data shop.db"),
+        ("volumes: ['each:/data'], deploy: {replicas: 2}", "single_copy shop/each"),
+        ("volumes: ['exempt:/data']", "backup_missing shop/exempt"),
+    ] {
+        let each = "{x-rialto: {per_replica: true, accept: [backup_missing]}}";
+        let volumes = format!("{{each: {each}, exempt: {{x-rialto: {{backup: false}}}}}}");
+        let file = format!("services: {{db: {{image: db, {keys}}}}}\nvolumes: {volumes}");
+        let (code, found) = Project::of(&file).check();
+        assert!(code == 1 && found.iter().any(|one| one.starts_with(expected)), "{keys}: {found:?}");
+    }
+}
+
+#[test]
+fn the_commands_of_the_patch_hide_the_password() {
+    let project = Project::of("services: {web: {build: ., volumes: ['./media:/media']}}");
+    let hiding = || {
+        let (_, patch, _) = project.run("check --patch --backup-to /nas -o json");
+        let commands: Vec<String> =
+            serde_json::from_value(serde_json::from_str::<Value>(&patch).unwrap()["commands"].take()).unwrap();
+        commands.into_iter().find(|command| command.contains("ignore"))
+    };
+
+    let mut shell = std::process::Command::new("sh");
+    assert!(shell.args(["-c", &hiding().unwrap()]).current_dir(&project.scratch).status().unwrap().success());
+    for file in [".gitignore", ".dockerignore"] {
+        assert_eq!(fs::read_to_string(project.scratch.path().join(file)).unwrap(), "\n**/backup.env\n");
+    }
+    assert_eq!(hiding(), None);
+}
+
+#[test]
+fn a_route_keeps_the_ports_of_other_protocols() {
     let ports = "'2222:22', '127.0.0.1:53:53/udp', '7000-7999:8000-8999', {target: 9, published: 9, mode: host}";
     let file = |ports: &str| Project::of(&format!("services: {{my.web: {{image: a, ports: [{ports}]}}}}"));
     let mut project = file(&format!("'80:80', {ports}"));

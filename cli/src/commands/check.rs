@@ -1,6 +1,7 @@
 //! `rialto check`: lists the findings of an app or of the cluster, or prints the override file that cures them.
 
 use std::time::Duration;
+use std::{env, iter};
 
 use rialto_client::Client;
 use rialto_operations::findings::{self, FindingList, FindingRow, PatchOptions};
@@ -10,6 +11,7 @@ use rialto_protocol::model::app::NAMESPACE;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use super::deploy::passwords::lacking_ignore_files;
 use super::deploy::paths::LocalPaths;
 use super::deploy::{file, offline};
 use crate::args::Check;
@@ -32,6 +34,9 @@ pub async fn check(client: &Client, out: Output, check: &Check) -> Result<Exit, 
     // The file outlasts the present state of the forecast.
     rows.retain(|row| !is_unconfirmed(row));
     let mut options = PatchOptions::default();
+    // The cluster knows neither the app's directory nor its builds. The patch is meant for the current directory.
+    let dir = env::current_dir().unwrap_or_default();
+    options.ignore_files = lacking_ignore_files(&dir, PatchOptions::SECRET_FILE, iter::empty());
     for name in rows.iter().filter(|row| row.kind == Finding::SINGLE_COPY).map(|row| &row.subject) {
         // A volume that cannot be measured gets the default size, which grows.
         if let Ok(volume) = client.volume(name, None).await {
@@ -47,7 +52,9 @@ pub fn offline(out: Output, check: &Check) -> Result<Exit, Failure> {
     offline::check(&loaded)?;
     let rows = findings::rows(advice(&loaded.app, &loaded.spec, &Knowledge::default()));
     if check.patch {
-        return print_patch(out, check, (&loaded.app, &loaded.spec), &rows, PatchOptions::default());
+        let mut options = PatchOptions::default();
+        options.ignore_files = lacking_ignore_files(&loaded.dir, PatchOptions::SECRET_FILE, loaded.builds.values());
+        return print_patch(out, check, (&loaded.app, &loaded.spec), &rows, options);
     }
     let exit = show(out, &rows)?;
     report("room, images, notifications and the namespace's default backup need a cluster, and were not checked");

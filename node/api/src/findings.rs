@@ -78,7 +78,7 @@ async fn facts(api: &Shared, app: String) -> Option<Facts> {
     facts.voters = api.voters.find().await.into_iter().collect();
 
     for (name, service) in spec.services {
-        if service.image != apps::HOST && service.replicas > 0 {
+        if service.image != apps::HOST {
             facts.image_volumes.push((id.clone(), name, image_volumes(api, service.image).await?));
         }
     }

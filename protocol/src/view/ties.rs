@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use super::findings::is_lasting;
 use super::{Reach, View};
-use crate::api::findings::{local_data, only_machine};
+use crate::api::findings::{local_data, local_writes, only_machine};
 use crate::api::listed;
 use crate::base::ids::{AppId, PeerId, TaskId};
 use crate::brain::{revision_of, steward, volumes};
@@ -47,7 +47,7 @@ impl View<'_> {
     pub fn machine_ties(&self, image_volumes: &dyn Fn(&AppId, &str) -> Vec<String>) -> Vec<Tie> {
         let mut all = self.cluster_ties();
         for (document, name) in self.services_within(Reach::Cluster) {
-            if self.must_outlast(document, name) {
+            if is_lasting(document) {
                 all.extend(self.service_ties(document, name, &image_volumes(&document.app, name)));
             }
         }
@@ -123,6 +123,9 @@ impl View<'_> {
         let mut add = |kind, machines: Vec<PeerId>, is_partial, object: String| {
             all.push(Tie { service: Some((app.clone(), name.into())), kind, machines, is_partial, object });
         };
+        // A service that is stopped, finished or spare needs no other machine, but its data is lost all the same.
+        let must_outlast = self.must_outlast(document, name);
+
         for (stored, is_own) in self.volumes_of_service(document, name) {
             let Some((holder, volume)) = volumes::holder(&self.brain.env, &stored) else { continue };
             let block = self.brain.index().volumes.copies.get(&volume.id);
@@ -133,17 +136,22 @@ impl View<'_> {
                 add(TieKind::Volume, vec![holder], is_own && spec.replicas > 1, unqualify(&stored).1.into());
             }
         }
-        if let Some(machine) = only_machine(spec) {
+        if must_outlast && let Some(machine) = only_machine(spec) {
             add(TieKind::Constraint, self.live_machines_where(|_, one| one.name == machine), false, String::new());
         }
         let hosts = self.hosts_of_service(app, name);
-        if let Some(places) = local_data(spec, declared) {
-            // Nobody knows where a schedule that has no recent run has left its data.
+        let places = if must_outlast { local_data(spec, declared) } else { local_writes(spec, declared) };
+        if let Some(places) = places {
+            // Nobody knows where a service that has no recent task has left its data.
             let possible = if hosts.is_empty() { self.members_by_state().0 } else { Vec::from_iter(hosts.clone()) };
             for host in possible {
                 add(TieKind::LocalData, vec![host], hosts.len() > 1, places.clone());
             }
         }
+        if !must_outlast {
+            return all;
+        }
+
         for (server, device) in file_servers(spec) {
             add(TieKind::LocalData, self.machines_at(server), false, format!("the file server of {device}"));
         }

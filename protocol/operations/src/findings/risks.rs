@@ -61,8 +61,12 @@ fn knowledge(view: &View<'_>, app: &str, spec: &AppSpec) -> Knowledge {
         let is_shared = matches!(volume.named, Named::Shared { .. });
         let declared =
             is_shared.then(|| view.declared_volume(&qualify(namespace, &name))).flatten().unwrap_or_default();
-        if has_default || declared.options.backup.is_some() {
+        // Another app may have exempted a shared volume from the namespace's default.
+        if declared.options.backup.as_ref().map_or(has_default, |policy| !policy.disabled) {
             known.backed_up.insert(name.clone());
+        }
+        if declared.options.sync_always {
+            known.synced.insert(name.clone());
         }
         known.copies.insert(name, declared.options.copies);
     }

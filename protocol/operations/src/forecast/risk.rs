@@ -106,9 +106,10 @@ impl Findings {
     fn add_among(&mut self, related: &mut Vec<usize>, loss: &Loss, outage: Outage) {
         let explains = |known: &Finding| {
             let is_same_cause = known.outage.cause == outage.cause;
-            // One reason is enough for a service and a machine.
+            // One reason is enough for a service and a machine. But a user who accepts an outage must still learn
+            // that it loses data.
             let is_same = match &outage.service {
-                Some(_) => is_same_cause || !loss.is_rack,
+                Some(_) => is_same_cause || (!loss.is_rack && outage.cause != Cause::LocalData),
                 None => known.outage == outage,
             };
             let names = if loss.is_rack { &known.racks } else { &known.machines };

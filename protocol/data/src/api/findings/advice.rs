@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::flushing::{Flushing, flushing};
+use super::stores::{Place, is_of_machine, local_data, stores};
 use super::{Finding, Severity};
 use crate::api::listed;
-use crate::model::container::path_fault;
 use crate::model::health::HealthTest;
+use crate::model::ports::{numbers, numbers_text};
 use crate::model::resources::MEMORY_BYTES;
-use crate::model::template::{self, Placeholder};
+use crate::model::template;
 use crate::model::volume::Named;
 use crate::model::{AppSpec, FailureAction, Mode, PortSpec, Sequence, ServiceSpec, VolumeOptions};
 
@@ -23,6 +25,8 @@ pub struct Knowledge {
     pub machines: Option<u32>,
     /// The copies of the volumes that other apps mount too, by full name.
     pub copies: BTreeMap<String, u8>,
+    /// The volumes to which another app gives `sync: always`.
+    pub synced: BTreeSet<String>,
     /// The volumes that get backups through their namespace or another app.
     pub backed_up: BTreeSet<String>,
     /// The services whose images have a health check.
@@ -37,21 +41,42 @@ pub struct AppVolume<'a> {
     pub options: VolumeOptions,
     pub size: Option<u64>,
     pub services: BTreeSet<&'a str>,
+    /// The services that can write to it.
+    writers: Vec<(&'a str, Flushing)>,
+}
+
+impl AppVolume<'_> {
+    /// Whether a failover keeps its confirmed writes only with `sync: always`.
+    pub fn needs_sync(&self) -> bool {
+        self.writers.iter().any(|(_, flushing)| *flushing == Flushing::Unknown)
+    }
+
+    /// The first program that confirms writes before it passes them to the kernel, and the cure.
+    pub fn late_writer(&self) -> Option<(&str, &'static str)> {
+        self.writers.iter().find_map(|(service, flushing)| match flushing {
+            Flushing::Late(cure) => Some((*service, *cure)),
+            Flushing::Always | Flushing::Unknown => None,
+        })
+    }
 }
 
 /// The named volumes of an app, by full name.
 pub fn app_volumes<'a>(app: &str, spec: &'a AppSpec) -> BTreeMap<String, AppVolume<'a>> {
     let mut all = BTreeMap::new();
     for (name, service) in &spec.services {
-        for mount in &service.container.mounts.volumes {
-            let Some(named) = &mount.name else { continue };
-            let options = service.options().volume(&mount.path);
+        for store in stores(service, &[]) {
+            let Place::Volume(named, path) = store.place else { continue };
+            let options = service.options().volume(path);
             let copies = options.copies;
-            let size = service.container.mounts.sizes.get(&mount.path).copied();
-            let first = AppVolume { named, options, size, services: BTreeSet::new() };
+            let size = service.container.mounts.sizes.get(path).copied();
+            let first = AppVolume { named, options, size, services: BTreeSet::new(), writers: Vec::new() };
+
             let volume = all.entry(named.of(app)).or_insert(first);
             volume.options.copies = volume.options.copies.max(copies);
             volume.services.insert(name.as_str());
+            if store.is_written {
+                volume.writers.push((name.as_str(), flushing(service, path)));
+            }
         }
     }
     all
@@ -62,10 +87,12 @@ pub fn advice(app: &str, spec: &AppSpec, known: &Knowledge) -> Vec<Finding> {
     let mut volumes = app_volumes(app, spec);
     for (name, volume) in &mut volumes {
         volume.options.copies = volume.options.copies.max(known.copies.get(name).copied().unwrap_or(0));
+        volume.options.sync_always |= known.synced.contains(name);
     }
     let mut all = Vec::new();
     for (name, volume) in &volumes {
-        let found = [single_copy(spec, name, &volumes), missing_backup(name, volume, known)].into_iter().flatten();
+        let found = [single_copy(spec, name, &volumes), unflushed(name, volume), missing_backup(name, volume, known)];
+        let found = found.into_iter().flatten();
         all.extend(found.filter(|finding| !volume.options.accept.contains(finding.kind)));
     }
     for (name, service) in &spec.services {
@@ -82,11 +109,6 @@ pub fn advice(app: &str, spec: &AppSpec, known: &Knowledge) -> Vec<Finding> {
 
 type Volumes<'a> = BTreeMap<String, AppVolume<'a>>;
 
-/// Whether each machine has its own volume of this name, which no task takes along.
-fn is_of_machine(name: &str) -> bool {
-    template::has(name, Placeholder::Machine)
-}
-
 fn single_copy(spec: &AppSpec, name: &str, volumes: &Volumes<'_>) -> Option<Finding> {
     let volume = volumes.get(name).filter(|volume| volume.options.copies < 2 && !is_of_machine(name))?;
     let services = listed(volume.services.iter().map(|name| name.to_string()));
@@ -98,7 +120,6 @@ fn single_copy(spec: &AppSpec, name: &str, volumes: &Volumes<'_>) -> Option<Find
     let mut finding = Finding::new(Finding::SINGLE_COPY, None, name, text);
     if template::is_template(name) && volume.services.iter().all(|name| spec.services[*name].replicas > 1) {
         finding.text = format!("each replica of {services} has the only copy of its volume");
-        finding.severity = Severity::Warning;
         return Some(finding.cured_by("mirror the volume, or accept `single_copy` if the program replicates its data"));
     }
     // The app file need not declare the volume of a local path.
@@ -108,7 +129,37 @@ fn single_copy(spec: &AppSpec, name: &str, volumes: &Volumes<'_>) -> Option<Find
     Some(finding.cured_by(format!("`x-rialto: {{copies: 2}}` mirrors a volume{}", example.unwrap_or_default())))
 }
 
+/// The confirmed writes that the failover of a mirror would lose.
+fn unflushed(name: &str, volume: &AppVolume<'_>) -> Option<Finding> {
+    if volume.options.copies < 2 {
+        return None;
+    }
+    let finding = |cause: String| {
+        let text = format!("a failover can lose the last confirmed writes to volume {name}, because {cause}");
+        Finding::new(Finding::UNFLUSHED_WRITES, None, name, text)
+    };
+
+    if let Some((service, cure)) = volume.late_writer() {
+        let cure = format!("{cure}; otherwise accept `unflushed_writes` for the volume");
+        return Some(finding(format!("{service} confirms them before it stores them")).cured_by(cure));
+    }
+
+    if volume.options.sync_always {
+        return None;
+    }
+    let (service, _) = volume.writers.iter().find(|(_, flushing)| *flushing == Flushing::Unknown)?;
+    Some(finding(format!("it lacks `sync: always`, and {service} is not known to flush them")))
+}
+
 fn missing_backup(name: &str, volume: &AppVolume<'_>, known: &Knowledge) -> Option<Finding> {
+    // The user has chosen this, so it is only a warning. It must still not look as if a restore brought the volume back.
+    if volume.options.backup.as_ref().is_some_and(|policy| policy.disabled) {
+        let text = format!("volume {name} has `backup: false`, so no restore brings it back");
+        let mut finding = Finding::new(Finding::BACKUP_MISSING, None, name, text);
+        finding.severity = Severity::Warning;
+        return Some(finding.cured_by("give it a backup, or accept `backup_missing` for it"));
+    }
+
     if volume.options.backup.is_some() || known.backed_up.contains(name) {
         return None;
     }
@@ -194,15 +245,43 @@ fn plain_http(spec: &AppSpec, name: &str, service: &ServiceSpec) -> Option<Strin
     if let Some(route) = routes.iter().find(|route| route.plain_http && route.redirect.is_none()) {
         return Some(format!("{name} serves {} over plain HTTP too", route.host));
     }
+    if !routes.is_empty() {
+        let ports = listed(plain_ports(service).map(published_name));
+        return (!ports.is_empty()).then(|| format!("{name} publishes {ports} without TLS, next to its route"));
+    }
+
     let has_own_tls = spec.services.values().flat_map(|one| &one.ports).any(|port| port.host == Some(443));
     let port = web_port(service).filter(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()))?.host?;
-    (routes.is_empty() && !has_own_tls).then(|| format!("{name} publishes port {port}, and has no route with HTTPS"))
+    (!has_own_tls).then(|| format!("{name} publishes port {port}, and has no route with HTTPS"))
+}
+
+/// The published ports at which clients on other machines can bypass the TLS of a service's routes.
+pub fn plain_ports(service: &ServiceSpec) -> impl Iterator<Item = &PortSpec> {
+    service.ports.iter().filter(move |port| {
+        let is_open = port.protocol == "tcp" && port.container > 0 && port.host_ip.is_none_or(|ip| !ip.is_loopback());
+        let targets = numbers(port.container, port.following);
+        let mut routes = service.options().routes.iter();
+        let route = routes.find(|route| service.route_port(route).is_some_and(|target| targets.contains(&target)));
+
+        // With `https`, the task itself speaks TLS at that port.
+        is_open && route.map_or(is_web(port), |route| !route.https)
+    })
+}
+
+fn published_name(port: &PortSpec) -> String {
+    match port.host {
+        Some(host) => format!("port {}", numbers_text(host, port.following)),
+        None => format!("a random port for {}", numbers_text(port.container, port.following)),
+    }
+}
+
+fn is_web(port: &PortSpec) -> bool {
+    port.protocol == "tcp" && (WEB_PORTS.contains(&port.container) || matches!(port.host, Some(80 | 8080)))
 }
 
 /// The first published port that looks like that of a web server.
 pub fn web_port(service: &ServiceSpec) -> Option<&PortSpec> {
-    let is_web = |port: &&PortSpec| WEB_PORTS.contains(&port.container) || matches!(port.host, Some(80 | 8080));
-    service.ports.iter().filter(|port| port.protocol == "tcp").find(is_web)
+    service.ports.iter().find(|port| is_web(port))
 }
 
 /// The machine to which a constraint ties a service.
@@ -210,27 +289,4 @@ pub fn only_machine(service: &ServiceSpec) -> Option<&str> {
     let mut by_name = service.constraints.iter().filter(|one| one.label.is_none() && one.equal);
     let only = by_name.find(|one| one.values.len() == 1).filter(|_| service.mode != Mode::Global)?;
     only.values.first().map(String::as_str)
-}
-
-/// Names the data and the devices that stay behind when a task moves. `declared` are the volumes of its image.
-pub fn local_data(service: &ServiceSpec, declared: &[String]) -> Option<String> {
-    if service.mode == Mode::Global || service.accepts(Finding::LOCAL_DATA) {
-        return None;
-    }
-    let mounts = &service.container.mounts;
-    let binds = mounts.binds.iter().filter(|bind| bind.shows_data());
-    let mut places: Vec<String> = binds.map(|bind| format!("the bind mount {}", bind.host)).collect();
-    let disks = mounts.filesystems.iter().map(|one| &one.device).filter(|device| device.starts_with("/dev/"));
-    let devices = service.container.devices.iter().map(|one| &one.host);
-    let hardware = devices.filter(|device| !["/dev/net/tun", "/dev/fuse"].contains(&device.as_str()));
-    places.extend(disks.chain(hardware).map(|device| format!("the device {device}")));
-    let own = mounts.templates().map(Named::name).filter(|name| is_of_machine(name));
-    places.extend(own.map(|name| format!("the volume {name}")));
-    // Each scheduled run starts with an empty one anyway.
-    if service.schedule.is_none() {
-        let stated = mounts.volumes.iter().filter(|volume| volume.name.is_none()).map(|volume| &volume.path);
-        let implied = declared.iter().filter(|path| path_fault(path).is_none() && !service.container.mounts_at(path));
-        places.extend(stated.chain(implied).map(|path| format!("an anonymous volume at {path}")));
-    }
-    (!places.is_empty()).then(|| listed(places).escape_debug().to_string())
 }

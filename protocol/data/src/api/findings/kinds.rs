@@ -68,6 +68,8 @@ kinds! {
     BACKUP_UNPROVEN = "backup_unproven", Warning, Some(86_400), "schedule a drill with `x-rialto.drill`";
     FORECAST = "forecast", Serious, Some(60), "see `rialto forecast status`";
     SINGLE_COPY = "single_copy", Serious, None, "`x-rialto: {copies: 2}` mirrors a volume";
+    UNFLUSHED_WRITES = "unflushed_writes", Serious, None,
+        "add `sync: always` to the volume, which makes small writes much slower; `rialto check --patch` writes it";
     LOCAL_DATA = "local_data", Serious, None,
         "use a named volume with `copies`, or accept `local_data` if a task may start without this data";
     PINNED = "pinned", Serious, None, "let the constraint allow a second machine";
@@ -77,7 +79,8 @@ kinds! {
     NO_HEALTH_CHECK = "no_health_check", Warning, None, "add a `healthcheck` to the service";
     NO_RESERVATION = "no_reservation", Warning, None,
         "set `deploy.resources.reservations`; `rialto advise` recommends values";
-    NO_HTTPS = "no_https", Warning, None, "add a route; `rialto check --patch --host NAME` writes one";
+    NO_HTTPS = "no_https", Warning, None,
+        "use only a route, and publish the port at 127.0.0.1 at most; `rialto check --patch --host NAME` adds a route";
     NO_ROLLBACK = "no_rollback", Warning, None,
         "set `deploy.update_config.failure_action: rollback`; `rialto check --patch` writes it";
     NO_NOTIFICATION = "no_notification", Warning, None, "add a target with `rialto notify create ops --webhook URL`";
@@ -96,4 +99,4 @@ pub const ACCEPTED_BY_SERVICES: &[&str] = &[
     Finding::PINNED,
     Finding::REPLICAS_TOGETHER,
 ];
-pub const ACCEPTED_BY_VOLUMES: &[&str] = &[Finding::BACKUP_MISSING, Finding::SINGLE_COPY];
+pub const ACCEPTED_BY_VOLUMES: &[&str] = &[Finding::BACKUP_MISSING, Finding::SINGLE_COPY, Finding::UNFLUSHED_WRITES];

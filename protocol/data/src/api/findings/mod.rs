@@ -2,9 +2,12 @@
 //! findings.
 //!
 //! `kinds` has what all findings of one kind share. `advice` finds the weaknesses of an app's definition.
+//! `stores` lists the places of a service's data, and `flushing` knows which programs flush their writes.
 
 mod advice;
+mod flushing;
 mod kinds;
+mod stores;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::PeerId;
 #[doc(hidden)]
-pub use advice::{AppVolume, Knowledge, advice, app_volumes, local_data, only_machine, web_port};
+pub use advice::{AppVolume, Knowledge, advice, app_volumes, only_machine, plain_ports, web_port};
 #[doc(hidden)]
 pub use kinds::{ACCEPTED_BY_SERVICES, ACCEPTED_BY_VOLUMES, KINDS, Kind};
+#[doc(hidden)]
+pub use stores::{local_data, local_writes};
 
 /// The most findings of one kind that [`lines`] lists.
 const LINES_PER_KIND_MAX: usize = 20;

@@ -10,6 +10,7 @@ mod services;
 use std::collections::BTreeMap;
 
 use rialto_protocol::api::findings::{AppVolume, Finding, app_volumes};
+use rialto_protocol::api::listed;
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::protection::BackupPolicy;
 use rialto_protocol::model::route::Route;
@@ -38,6 +39,13 @@ pub struct PatchOptions {
     pub routes: Vec<(Option<String>, Route)>,
     /// The bytes and the files of the measured volumes, by full name.
     pub usage: BTreeMap<String, (u64, u64)>,
+    /// The ignore files of Git and of builds that do not hide [`PatchOptions::SECRET_FILE`] yet.
+    pub ignore_files: Vec<String>,
+}
+
+impl PatchOptions {
+    /// The file with the password of the backups, in the app's directory.
+    pub const SECRET_FILE: &'static str = SECRET_FILE;
 }
 
 #[derive(Clone, Debug, Default)]
@@ -59,16 +67,26 @@ struct Writer<'a> {
     open: Vec<FindingRow>,
     steps: Vec<(String, Option<String>)>,
     needs_secret: bool,
+    /// The volumes that have had no `sync: always` so far.
+    newly_synced: Vec<String>,
 }
 
 /// The override file for an app with these findings.
 pub fn patch(app: &str, spec: &AppSpec, findings: &[FindingRow], options: &PatchOptions) -> Patch {
-    let mut writer = Writer { app, spec, options, open: findings.to_vec(), steps: Vec::new(), needs_secret: false };
+    let mut writer = Writer {
+        app,
+        spec,
+        options,
+        open: findings.to_vec(),
+        steps: Vec::new(),
+        needs_secret: false,
+        newly_synced: Vec::new(),
+    };
     let volumes = writer.volumes();
     let services = writer.services();
     let mut secrets = Entries::new();
     if writer.needs_secret {
-        secrets.insert(SECRET.into(), vec![format!("file: {SECRET_FILE}  # keep it out of version control")]);
+        secrets.insert(SECRET.into(), vec![format!("file: {SECRET_FILE}  # keep it out of Git and of images")]);
     }
     writer.add_cluster_steps();
 
@@ -123,6 +141,22 @@ impl Writer<'_> {
             lines.extend(extension(settings));
             entries.insert(key, lines);
         }
+        if !self.newly_synced.is_empty() {
+            let text = format!(
+                "The file sets `sync: always` for {}, so that a failover keeps every confirmed write. Each write then \
+                 waits for the disks of all copies, which makes many small writes much slower. If the program flushes \
+                 its writes itself, accept `unflushed_writes` for the volume, and write this file again.",
+                listed(std::mem::take(&mut self.newly_synced))
+            );
+            self.steps.push((text, None));
+        }
+
+        // The rules come first, so that the file is never there without them.
+        if self.needs_secret && !self.options.ignore_files.is_empty() {
+            let files = Vec::from_iter(self.options.ignore_files.iter().map(|file| shell_word(file))).join(" ");
+            let command = format!("printf '\\n**/{SECRET_FILE}\\n' | tee -a {files} >/dev/null");
+            self.steps.push((format!("Keep {SECRET_FILE} out of Git and of images:"), Some(command)));
+        }
         let has_secret = all.values().any(|volume| volume.options.backup.as_ref().is_some_and(is_from_a_patch));
         if self.needs_secret && !has_secret {
             self.add_secret_steps();
@@ -136,6 +170,8 @@ impl Writer<'_> {
             return Vec::new();
         }
         let mut lines = vec![format!("copies: {}  # a second machine has every write, and takes over", copies.max(2))];
+        lines.extend(self.sync(name, volume));
+
         let measured = self.options.usage.get(name).filter(|_| copies == 0);
         let wanted = measured.map(|(bytes, files)| {
             let needed = (*bytes).max(files.saturating_mul(BYTES_PER_FILE));
@@ -147,6 +183,31 @@ impl Writer<'_> {
             lines.push(format!("size: {size}  # {}this is its limit, which you can raise", used.unwrap_or_default()));
         }
         lines
+    }
+
+    /// The line with which a mirror keeps the writes that its programs do not flush.
+    fn sync(&mut self, name: &str, volume: &AppVolume<'_>) -> Option<String> {
+        if volume.options.accept.contains(Finding::UNFLUSHED_WRITES) {
+            return None;
+        }
+
+        match volume.late_writer() {
+            None => _ = self.cure(Finding::UNFLUSHED_WRITES, name),
+            // A volume that is no mirror yet has no finding that would say this.
+            Some((service, cure)) if volume.options.copies < 2 => {
+                let text = format!("A failover can still lose the last writes of {service} to {name}: {cure}.");
+                self.steps.push((text, None));
+            }
+            Some(_) => {}
+        }
+
+        if !volume.options.sync_always {
+            if !volume.needs_sync() {
+                return None;
+            }
+            self.newly_synced.push(name.into());
+        }
+        Some("sync: always  # a failover keeps every confirmed write, but small writes are much slower".into())
     }
 
     fn backup(&mut self, name: &str, volume: &AppVolume<'_>) -> Vec<String> {
@@ -193,7 +254,7 @@ impl Writer<'_> {
             && self.cure(Finding::BACKUP_MISSING, "cluster")
         {
             let credentials = if to.starts_with('/') { String::new() } else { format!(" --credentials {SECRET_FILE}") };
-            let command = format!("rialto backups enable '{}'{credentials}", to.replace('\'', r"'\''"));
+            let command = format!("rialto backups enable {}{credentials}", shell_word(to));
             self.steps.push(("After the deploy, back up the cluster with its apps and secrets:".into(), Some(command)));
         }
     }
@@ -210,6 +271,10 @@ fn extension(settings: Vec<String>) -> impl Iterator<Item = String> {
 /// A YAML string that Compose does not interpolate.
 fn quoted(text: &str) -> String {
     json!(text.replace('$', "$$")).to_string()
+}
+
+fn shell_word(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 fn comment(text: &str) -> String {

@@ -4,10 +4,11 @@
 //! therefore repeats only what a patch has added, which a label of the service records.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
-use rialto_protocol::api::findings::{Finding, web_port};
+use rialto_protocol::api::findings::{Finding, plain_ports, web_port};
 use rialto_protocol::model::route::Route;
-use rialto_protocol::model::{AppSpec, FailureAction, PortSpec, ServiceSpec};
+use rialto_protocol::model::{AppSpec, FailureAction, NetworkMode, PortSpec, ServiceSpec};
 use serde_json::json;
 
 use super::{Entries, Writer, extension, quoted};
@@ -41,11 +42,12 @@ impl Writer<'_> {
             let mut added: Vec<&str> = own.iter().map(|route| route.host.as_str()).collect();
             let mut lines = Vec::new();
             let mut settings = Vec::new();
-            if earlier.contains(PORTS) || !own.is_empty() && service.ports.iter().any(is_http) {
+            let ports = self.ports_beside(name, &own);
+            if earlier.contains(PORTS) || !own.is_empty() && ports != service.ports {
                 added.push(PORTS);
-                let kept = service.ports.iter().filter(|port| !is_http(port) && port.container > 0);
+                let kept = ports.iter().filter(|port| port.container > 0);
                 let kept = Vec::from_iter(kept.map(port_entry)).join(", ");
-                lines.push(format!("ports: !override [{kept}]  # the route serves port 80"));
+                lines.push(format!("ports: !override [{kept}]  # the route replaces the ports of plain HTTP"));
             }
             if !own.is_empty() {
                 settings.push("routes:  # with HTTPS; each replaces an earlier file's route for its host".into());
@@ -88,6 +90,51 @@ impl Writer<'_> {
         self.steps.push((text, None));
     }
 
+    /// The ports of a service once it has the patch's `routes`. Notes each port of plain HTTP, whether it closes or not.
+    fn ports_beside(&mut self, name: &str, routes: &[Route]) -> Vec<PortSpec> {
+        let mut service = self.spec.services[name].clone();
+        // The proxy needs port 80 itself.
+        service.ports.retain(|port| !is_http(port));
+        if routes.is_empty() || service.accepts(Finding::NO_HTTPS) {
+            return service.ports;
+        }
+
+        let mut options = service.options().clone();
+        options.routes.extend_from_slice(routes);
+        service.set_options(options);
+        let plain: Vec<PortSpec> = plain_ports(&service).cloned().collect();
+
+        // On the machine's network, the program opens its ports itself.
+        let can_close = service.network_mode != NetworkMode::Host;
+        let mut has_open_port = false;
+        for port in service.ports.iter_mut().filter(|port| plain.contains(port)) {
+            let is_replaced = port.following == 0 && routes.iter().any(|route| route.port == Some(port.container));
+            // A user who has named an address has a reason for it.
+            let is_everywhere = port.host_ip.is_none_or(|ip| ip == Ipv4Addr::UNSPECIFIED);
+            let number = port.host.unwrap_or(port.container);
+
+            if can_close && is_replaced && is_everywhere {
+                // The entry stays, because it also gives the task its `PORT`, and other routes their default port.
+                port.host_ip = Some(Ipv4Addr::LOCALHOST.into());
+                self.note(format!(
+                    "The file publishes port {number} of {name} only at 127.0.0.1, because it has no TLS."
+                ));
+            } else {
+                has_open_port = true;
+                self.note(format!(
+                    "{name} still publishes port {number} without TLS. Remove it if the route is enough."
+                ));
+            }
+        }
+
+        let serves_plain_http =
+            service.options().routes.iter().any(|route| route.plain_http && route.redirect.is_none());
+        if !has_open_port && !serves_plain_http {
+            self.cure(Finding::NO_HTTPS, &format!("{}.{name}", self.app));
+        }
+        service.ports
+    }
+
     /// The routes that an earlier patch has added to a service, and the new ones.
     fn routes_of(&mut self, name: &str, earlier: &BTreeSet<&str>, mut new: Vec<Route>) -> Vec<Route> {
         let stated = &self.spec.services[name].options().routes;
@@ -98,9 +145,6 @@ impl Writer<'_> {
                 "The file adds no route to {name}: it would bypass the access rules of its other routes."
             ));
             new.clear();
-        }
-        if !new.is_empty() {
-            self.cure(Finding::NO_HTTPS, &format!("{}.{name}", self.app));
         }
         let mut all = Vec::new();
         for route in stated.iter().filter(|route| route.path == "/" && earlier.contains(route.host.as_str())) {
