@@ -48,7 +48,7 @@ fn each_tie_to_a_machine_is_a_risk_and_the_certain_ones_need_no_check() {
         (&format!("{yearly}, cpus: 3"), Some(Cause::Room), false),
         (yearly, None, true),
         ("volumes: ['/srv/db:/data'], x-rialto: {accept: [local_data]}", None, true),
-        ("volumes: ['/srv/db:/data'], deploy: {mode: global}", None, true),
+        ("volumes: ['/srv/films:/data:ro'], deploy: {mode: global}", None, true),
         ("volumes: ['/etc/localtime:/etc/localtime:ro'], ports: ['8080:80']", None, true),
     ] {
         let volumes = "{data: {}, nfs: {driver_opts: {type: nfs, device: 'm2:/export'}}}";
@@ -65,6 +65,27 @@ fn each_tie_to_a_machine_is_a_risk_and_the_certain_ones_need_no_check() {
         assert_eq!(found, Vec::from_iter(cause.map(|cause| (cause, 1))), "{keys}");
         assert_eq!(answer.survives, Some(cause.is_none()), "{keys}: {answer:?}");
     }
+}
+
+#[test]
+fn the_data_of_every_kind_of_service_is_a_risk() {
+    let kinds = ["deploy: {mode: global}", "deploy: {replicas: 0}", "restart: 'no'", "x-rialto: {schedule: '@yearly'}"];
+    for kind in kinds {
+        let mut cluster = running(1, &format!("services: {{db: {{image: host, command: 'true', {kind}}}}}"));
+        cluster.run(60_000);
+
+        // Only the image declares the volume.
+        let view = cluster.view(1);
+        let ties = view.machine_ties(&|_, _| vec!["/data".into()]);
+        assert!(ties.iter().any(|tie| tie.object == "an anonymous volume at /data"), "{kind}: {ties:?}");
+    }
+}
+
+#[test]
+fn an_outage_does_not_hide_the_loss_of_data_on_the_same_machine() {
+    let file = "services: {db: {image: host, command: serve, volumes: ['data:/a', '/b']}}\nvolumes: {data: {}}";
+    let risks = standing(&running(1, file).view(1), CLUSTER).risks;
+    assert_eq!(Vec::from_iter(risks.iter().map(|risk| risk.cause)), [Cause::Volume, Cause::LocalData]);
 }
 
 #[test]
