@@ -88,8 +88,6 @@ fn a_picture_survives_each_machine_and_the_loss_of_all_disks() {
     let receiver = Receiver::start(&lab, LAPTOP);
     follow_readme(&lab, &target, &receiver.url(lab.machine(LAPTOP)));
     browse(&lab, "upload", 0);
-    // PHP does not flush an upload. The mirror does within two seconds.
-    sleep(Duration::from_secs(2));
 
     for victim in 0..PEERS {
         let other = (victim + 1) % PEERS;
