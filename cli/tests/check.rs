@@ -120,7 +120,7 @@ fn the_patch_closes_or_names_a_port_of_plain_http() {
         ("ports: ['8000']", false),
         ("ports: ['80:8000', '0.0.0.0:81:8000']", false),
         ("ports: ['192.0.2.1:8000:8000']", true),
-        ("ports: ['8000-8001:8000-8001']", true),
+        ("ports: ['8000-8999:8000-8999']", true),
         ("ports: ['8000:8000', '3000:3000']", true),
         ("ports: ['8000:8000'], network_mode: host", true),
     ] {
