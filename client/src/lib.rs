@@ -19,6 +19,7 @@ mod addresses;
 mod app_backups;
 mod audit;
 mod backup;
+mod backup_secrets;
 mod calls;
 mod context;
 mod dashboard;

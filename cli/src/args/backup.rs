@@ -78,6 +78,20 @@ The app or the volume need not exist, and its machine may be down.",
         place: super::BackupPlace,
     },
     Export(Backup),
+    /// Change the password of all backups of volumes and apps that use a secret.
+    #[command(after_help = "\
+Example:
+  rialto backups rotate-password shop/rialto-backup backup.env
+
+The file is the secret's whole new value, with the new `RESTIC_PASSWORD`. The backups stay readable
+at every step. If the command is interrupted, repeat it.")]
+    RotatePassword {
+        #[command(flatten)]
+        value: super::SecretValue,
+        /// Leave out a repository that cannot be changed. The new password does not open it.
+        #[arg(short, long)]
+        force: bool,
+    },
     /// End the scheduled backups of the cluster. Those at the target stay.
     #[command(after_help = "Example:\n  rialto backups disable")]
     Disable,

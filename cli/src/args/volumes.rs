@@ -299,10 +299,19 @@ Examples:
         /// Replace the value of a secret with this name. The old value is lost.
         #[arg(long)]
         replace: bool,
+        /// Store the value even if it is not known to open the backups that use the secret.
+        #[arg(short, long)]
+        force: bool,
     },
     /// Same as `rialto secret create --replace`.
     #[command(hide = true)]
-    Set(SecretValue),
+    Set {
+        #[command(flatten)]
+        value: SecretValue,
+        /// Store the value even if it is not known to open the backups that use the secret.
+        #[arg(short, long)]
+        force: bool,
+    },
     /// List secrets without their values.
     #[command(alias = "list", after_help = "Example:\n  rialto secret ls -o json")]
     Ls {
@@ -319,6 +328,9 @@ Examples:
         /// Do not ask for confirmation.
         #[arg(short, long)]
         yes: bool,
+        /// Remove a secret even if it has the password of backups.
+        #[arg(short, long)]
+        force: bool,
     },
 }
 

@@ -35,6 +35,9 @@ pub async fn backups(client: &Client, out: Output, command: Backups) -> Result<(
         }
         Backups::Ls { .. } => return list(client, out).await,
         Backups::Export(options) => return super::backup::backup(client, out, options).await,
+        Backups::RotatePassword { value, force } => {
+            return super::rotate_password::rotate(client, out, value, force).await;
+        }
         Backups::Disable => {
             let answer = client.unschedule_backups().await.map_err(refusal)?;
             report("ended the scheduled backups; those at the target stay");

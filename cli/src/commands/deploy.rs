@@ -65,7 +65,7 @@ pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Dea
     }
     let unplaceable = admission::require(client, &app, &check, !deploy.detach).await?;
     // An empty plan needs no confirmation.
-    if !plan.is_empty() || !check.seeded.is_empty() {
+    if !plan.changes_nothing() || !check.seeded.is_empty() {
         deadline.excluding(|| prompt::confirm(&format!("deploy {app}?"), deploy.yes))?;
     }
     built.import(client, deadline).await?;

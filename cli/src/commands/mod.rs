@@ -61,6 +61,7 @@ mod rights;
 mod rm;
 mod rollback;
 mod rollout;
+mod rotate_password;
 mod route;
 mod run;
 mod scale;

@@ -51,7 +51,10 @@ pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(),
     {
         found.notes.push(one_line(&format!("a deploy would be refused: {error}")));
     }
-    let refusal = admission::for_plan(client, &app, &check, &mut found.notes).await?;
+    let refusal = match admission::for_plan(client, &app, &check, &mut found.notes).await? {
+        None => secrets::backup_refusal(client, &app, &spec, &secrets, &mut found.notes).await?,
+        refusal => refusal,
+    };
     file::warn(&warnings);
     let data = json!({"plan": found, "app": spec, "warnings": file::as_json(&warnings)});
     out.data(&data, || format(&found, true, plan.show_secrets))?;
@@ -92,19 +95,24 @@ pub async fn compare(
     // The peer has also resolved the images of the others.
     remarks.retain(|remark| !selected.is_about_other(remark));
     selected.keep_others(spec);
+    let updated;
     let mut found = match client.app(app).await {
         Ok(answer) => {
             spec.keep_sizes(Some(&answer.data.spec));
             let mut found = plan::plan(app, Some(&answer.data.spec), spec);
             found.notes.extend(conflict_remark(app, answer.data.conflicts.len()));
-            secrets::add_to_plan(client, &mut found, (&answer.data.spec, &selected.part_of(spec)), secrets).await?;
+            updated = secrets::updated(client, &mut found, secrets).await?;
+            secrets::add_to_plan(client, &mut found, (&answer.data.spec, &selected.part_of(spec)), &updated).await?;
             WordedPlan::new(found, Some(&answer.data.spec), spec)
         }
         Err(error) if error.code() == Some(ErrorCode::NotFound) => {
-            WordedPlan::new(plan::plan(app, None, spec), None, spec)
+            let mut found = plan::plan(app, None, spec);
+            updated = secrets::updated(client, &mut found, secrets).await?;
+            WordedPlan::new(found, None, spec)
         }
         Err(error) => return Err(error.into()),
     };
+    found.secrets = updated;
     found.notes.extend(remarks);
     let spec = &selected.part_of(spec);
     for (name, service) in &spec.services {
@@ -153,7 +161,7 @@ pub fn format(plan: &WordedPlan, whole: bool, show_secrets: bool) -> String {
 
 /// Formats the services and their changed settings. With `whole`, the settings of new services are included.
 fn tree(plan: &WordedPlan, whole: bool) -> String {
-    let mut text = match (plan.is_new, plan.is_empty()) {
+    let mut text = match (plan.is_new, plan.changes_nothing()) {
         (true, _) => format!("{}: new\n", plan.app),
         (false, true) => format!("{}: no changes\n", plan.app),
         (false, false) => format!("{}\n", plan.app),
@@ -166,6 +174,9 @@ fn tree(plan: &WordedPlan, whole: bool) -> String {
         for field in settings.filter(|_| whole || service.change != Change::Created) {
             let _ = writeln!(text, "{trunk}     {}", line(field));
         }
+    }
+    for secret in &plan.secrets {
+        let _ = writeln!(text, "~ secret {} gets a new value", one_line(secret));
     }
     for note in &plan.notes {
         let _ = writeln!(text, "note: {}", in_suggestions(note));
@@ -290,5 +301,7 @@ note: db may run twice
         assert_eq!(tree(&worded, false), wanted.replace("│      + image: \"nginx\"\n", ""));
         worded.plan = Plan { app: "shop".into(), ..Plan::default() };
         assert_eq!(tree(&worded, true), "shop: no changes\n");
+        worded.secrets = vec!["shop/key".into()];
+        assert_eq!(tree(&worded, true), "shop\n~ secret shop/key gets a new value\n");
     }
 }

@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rialto_client::{Client, new_change};
+use rialto_client::{Client, Error, new_change};
 use rialto_protocol::api::{ErrorCode, ObjectKind, VolumeRow, has_ended};
+use rialto_recovery::secrets::PLACE_FORCE;
 use tokio::time::{Instant, sleep};
 
 use super::in_use::Removal;
 use crate::args::{Down, Rm};
 use crate::exit::Failure;
-use crate::output::{Output, report};
+use crate::output::{Output, one_line, report};
 use crate::{human, prompt};
 
 /// How long to wait for a removed app's tasks to stop before reporting its volumes as in use.
@@ -81,7 +82,14 @@ async fn delete_owned_data(client: &Client, app: &str) -> Result<Vec<Failure>, F
         record(format!("volume {} on {}", row.name, row.machine), volume(client, &row).await);
     }
     for row in client.secrets().await?.data.secrets.into_iter().filter(|row| row.name.starts_with(&own)) {
-        let removed = client.remove_secret(&row.name).await.map(|_| report(format!("removed secret {}", row.name)));
+        let removed = match client.remove_secret(&row.name).await {
+            // Backups outlive their app, and so does their password.
+            Err(Error::Refused(body)) if body.place.as_deref() == Some(PLACE_FORCE) => {
+                report(one_line(&format!("note: {}, so it stays; {}", body.message, body.hint.unwrap_or_default())));
+                Ok(())
+            }
+            removed => removed.map(|_| report(format!("removed secret {}", row.name))),
+        };
         record(format!("secret {}", row.name), removed.map_err(Failure::from));
     }
     Ok(failures)

@@ -17,22 +17,34 @@ use crate::{human, name};
 
 pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), Failure> {
     match secret {
-        Secret::Create { value, replace } => {
+        Secret::Create { value, replace, force } => {
             let exists = client.secrets().await?.data.secrets.iter().any(|row| row.name == value.name);
             // The old value may be the only key to a backup.
             if exists && !replace {
+                // `rialto rm --volumes` keeps the password of backups, and scripts store it again before a restore.
+                if is_of_removed_app(client, &value.name).await? {
+                    let compared = client.compare_secret(&value.name, &read(&value.file)?).await?.data;
+                    if !compared.changed {
+                        report(format!("secret {} is unchanged", value.name));
+                        return out.data(&compared, String::new);
+                    }
+                }
                 let failure = Failure::new(Exit::Refused, format!("secret {} already exists", value.name));
                 return Err(failure.hint("add --replace to overwrite its value, which cannot be undone"));
             }
-            store(client, out, value, if exists { "updated" } else { "created" }).await
+            store(client, out, value, force, if exists { "updated" } else { "created" }).await
         }
-        Secret::Set(value) => store(client, out, value, "updated").await,
+        Secret::Set { value, force } => store(client, out, value, force, "updated").await,
         Secret::Ls { all_namespaces } => list(client, out, all_namespaces).await,
-        Secret::Rm { names, yes } => {
+        Secret::Rm { names, yes, force } => {
             let mut removed = Vec::new();
             for name in names {
                 Removal::of(ObjectKind::Secret, &name).confirm(client, yes).await?;
-                removed.push(client.remove_secret(&name).await?.data);
+                let answer = match force {
+                    true => client.force_remove_secret(&name).await?,
+                    false => client.remove_secret(&name).await?,
+                };
+                removed.push(answer.data);
                 report(format!("removed secret {name}"));
             }
             out.data(&removed, String::new)
@@ -40,9 +52,23 @@ pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), 
     }
 }
 
-async fn store(client: &Client, out: Output, value: SecretValue, done: &str) -> Result<(), Failure> {
+/// Whether a secret belongs to an app that is gone, and still opens backups.
+async fn is_of_removed_app(client: &Client, name: &str) -> Result<bool, Failure> {
+    let Some((app, _)) = name.split_once('/') else { return Ok(false) };
+    if super::deploy::deployed_spec(client, app).await?.is_some() {
+        return Ok(false);
+    }
+    let users = client.dependents(ObjectKind::Secret, name, None, false).await;
+    Ok(users.is_ok_and(|answer| !answer.data.dependents.is_empty()))
+}
+
+async fn store(client: &Client, out: Output, value: SecretValue, force: bool, done: &str) -> Result<(), Failure> {
     let SecretValue { name, file } = value;
-    let set = client.set_secret(&name, &read(&file)?).await?.data;
+    let bytes = read(&file)?;
+    let set = match force {
+        true => client.force_set_secret(&name, &bytes).await?.data,
+        false => client.set_secret(&name, &bytes).await?.data,
+    };
     report(match set.changed {
         true => format!("{done} secret {name}"),
         false => format!("secret {name} is unchanged"),

@@ -114,7 +114,12 @@ pub async fn dump(client: &Client, name: &str, id: &str) -> Result<(), Failure> 
 /// The age and the state of a volume's backup, such as `3h old (failed)`.
 pub fn summary(backup: &VolumeBackupStatus) -> String {
     let age = backup.age_ms.map_or("none yet".into(), |ms| format!("{} old", human::seconds(ms / 1_000)));
-    let states = [(backup.running, "running"), (backup.failed, "failed"), (backup.overdue, "overdue")];
+    let states = [
+        (backup.running, "running"),
+        (backup.failed, "failed"),
+        (backup.overdue, "overdue"),
+        (backup.outdated, "outdated"),
+    ];
     let states: Vec<&str> = states.into_iter().filter(|(applies, _)| *applies).map(|(_, state)| state).collect();
     if states.is_empty() { age } else { format!("{age} ({})", states.join(", ")) }
 }

@@ -126,6 +126,8 @@ impl Client {
     pub async fn deploy_with_secrets(&self, app: &str, body: &SecretDeployBody) -> Result<Envelope<Changed>, Error> {
         // The peer writes the secrets one by one, within the namespace's share of its writes.
         let writing = std::time::Duration::from_millis(250 * body.secrets.len() as u64);
+        // Before that, it tries those of backups on their repositories.
+        let writing = if body.secrets.is_empty() { writing } else { writing + crate::session::REPOSITORY_TIME };
         self.call_json(Call::with(Method::POST, format!("/v1/apps/{}/deploy", escaped(app)), body).waiting(writing))
             .await
     }

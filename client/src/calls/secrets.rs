@@ -4,6 +4,7 @@ use hyper::Method;
 use rialto_protocol::api::{Envelope, OutdatedSecrets, SecretBody, SecretSet, Secrets};
 
 use super::escaped;
+use crate::session::REPOSITORY_TIME;
 use crate::transport::Call;
 use crate::{Client, Error};
 
@@ -16,7 +17,9 @@ impl Client {
     /// Sets a secret (`PUT /v1/secrets/{name}`).
     pub async fn set_secret(&self, name: &str, value: &[u8]) -> Result<Envelope<SecretSet>, Error> {
         let body = SecretBody::of(value);
-        self.call_json(Call::with(Method::PUT, format!("/v1/secrets/{}", escaped(name)), &body)).await
+        // The peer tries a secret of backups on their repositories.
+        let call = Call::with(Method::PUT, format!("/v1/secrets/{}", escaped(name)), &body);
+        self.call_json(call.waiting(REPOSITORY_TIME)).await
     }
 
     /// Reports whether setting a secret to this value would change it (`POST /v1/secrets/{name}/compare`).

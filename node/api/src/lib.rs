@@ -63,6 +63,7 @@ mod app_backups;
 mod apps;
 mod audit;
 pub mod backup;
+mod backup_secrets;
 mod builds;
 pub mod certificates;
 mod cluster;

@@ -3,13 +3,26 @@
 use axum::Json;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rialto_node_workers::Scoped;
+use rialto_node_workers::volume_backups::trial;
 use rialto_protocol::api::{Envelope, OutdatedSecrets, SecretBody, SecretSet, Secrets};
 use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::model::volume::{SECRET_BYTES_MAX, whole_name_fault};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 use super::Shared;
 use super::http::error::Problem;
-use super::http::extract::{self, NoOptions, Options, Segment};
+use super::http::extract::{self, NoOptions, Options, Segment, switch};
+
+/// The query of a request that changes a secret.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ForceOptions {
+    /// Makes the change even if the secret may then no longer open some of its backups.
+    #[serde(default, deserialize_with = "switch")]
+    pub force: bool,
+}
 
 pub async fn list(api: Shared) -> Result<Json<Envelope<Secrets>>, Problem> {
     api.answer(|view| Ok(Secrets { secrets: view.secrets() })).await
@@ -18,12 +31,15 @@ pub async fn list(api: Shared) -> Result<Json<Envelope<Secrets>>, Problem> {
 pub async fn set(
     api: Shared,
     Segment(name): Segment,
-    _: Options<NoOptions>,
+    Options(ForceOptions { force }): Options<ForceOptions>,
     extract::Json(body): extract::Json<SecretBody>,
 ) -> Result<Json<Envelope<SecretSet>>, Problem> {
     let stored = stored_name(&api, &name)?;
     let value = value_of(&body)?;
     super::routing::passwords::check_secret(&api, &name, &value).await?;
+    if !force {
+        trial::check_change(&Scoped::new(&api.context, api.namespace()), &name, &value).await?;
+    }
     let changed = api.secrets.put_as(api.caller.scope.clone(), stored, Some(value)).await?;
     api.answer_with(SecretSet { name, changed }).await
 }
@@ -50,9 +66,12 @@ pub async fn outdated(api: Shared, Segment(app): Segment) -> Result<Json<Envelop
 pub async fn remove(
     api: Shared,
     Segment(name): Segment,
-    _: Options<NoOptions>,
+    Options(ForceOptions { force }): Options<ForceOptions>,
 ) -> Result<Json<Envelope<SecretSet>>, Problem> {
     let stored = stored_name(&api, &name)?;
+    if !force {
+        trial::check_removal(&Scoped::new(&api.context, api.namespace()), &name).await?;
+    }
     let changed = api.secrets.put_as(api.caller.scope.clone(), stored, None).await?;
     api.answer_with(SecretSet { name, changed }).await
 }

@@ -15,6 +15,7 @@ export function backupState(backup) {
     backup.running && [" ", badge("running", "info")],
     backup.failed && [" ", badge("failed", "bad")],
     backup.overdue && [" ", badge("overdue", "warn")],
+    backup.outdated && [" ", badge("outdated", "warn")],
     backup.failed && backup.error && detail(sentence(backup.error)),
   ];
 }

@@ -22,6 +22,7 @@ import { badge } from "../core/widgets.js";
  * @property {boolean} is_new
  * @property {ServicePlan[]} services
  * @property {Record<string, FieldChange[]>} settings
+ * @property {string[]} [secrets]
  * @property {string[]} notes
  */
 
@@ -34,7 +35,7 @@ const EACH_MACHINE = {
 
 /** @param {Plan} plan */
 export function hasChanges(plan) {
-  return plan.services.some((service) => service.change !== "unchanged");
+  return Boolean(plan.secrets?.length) || plan.services.some((service) => service.change !== "unchanged");
 }
 
 /** The services and their changed settings. @param {Plan} plan @param {{withEffects?: boolean}} [options] */
@@ -60,6 +61,7 @@ export function planView(plan, { withEffects = true } = {}) {
     "div",
     { class: "plan" },
     plan.services.filter((service) => service.change !== "unchanged").map(block),
+    (plan.secrets ?? []).map((name) => h("p", { key: `secret ${name}` }, `The secret ${name} gets a new value.`)),
     unchanged.length > 0 && h("small", null, `Unchanged: ${unchanged.join(", ")}`),
     withEffects &&
       plan.notes.length > 0 &&

@@ -127,7 +127,9 @@ async fn act(context: &Arc<Context>, duties: DrillDuties, jobs: &mut JoinSet<()>
 pub async fn report(scoped: &Scoped, app: &str, change: impl FnOnce(&mut DrillReport)) -> Result<(), Problem> {
     let asked = app.to_string();
     let mut report = scoped.read(move |view| view.own_drill_report(&asked)).await?;
-    report.as_mut().map(change);
+    if let Some(report) = &mut report {
+        report.update(change);
+    }
     let report = report.filter(|one| one.running_since.is_some() || one.passed.is_some() || one.failed.is_some());
     scoped
         .handle

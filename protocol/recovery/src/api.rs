@@ -97,7 +97,8 @@ pub struct DrillBody {
     pub timeout_ms: Option<u64>,
 }
 
-/// One line of the response to a backup, a restore or a drill of an app (`application/x-ndjson`).
+/// One line of the response to a backup, a restore or a drill of an app, or to the rotation of a password
+/// (`application/x-ndjson`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -116,6 +117,8 @@ pub enum RecoveryLine {
     Passed { took_ms: u64 },
     /// The last line of a failure.
     Failed(ErrorBody),
+    /// The last line of a rotation, with the repositories that have the new password in place of the old one.
+    Rotated { repositories: Vec<String> },
 }
 
 /// What a restore or a drill reads.

@@ -7,6 +7,7 @@
 //! | [`revision`] | The revision that a restore deploys |
 //! | [`copy`] | The isolated copy of an app that a drill runs |
 //! | [`readiness`] | Whether that copy works |
+//! | [`secrets`] | Requests and responses about the secrets of backups |
 //!
 //! # Invariants
 //!
@@ -17,6 +18,7 @@ pub mod copy;
 pub mod manifest;
 pub mod readiness;
 pub mod revision;
+pub mod secrets;
 
 use rialto_data::model::AppSpec;
 

@@ -13,7 +13,7 @@ pub const FILE: &str = "app.json";
 /// The maximum size of that file, in bytes.
 pub const BYTES_MAX: usize = 32 << 20;
 /// The last part of the repository's path. No volume can have this name.
-pub const REPOSITORY: &str = "_app";
+pub const REPOSITORY: &str = rialto_data::model::backup_record::AppRepository::NAME_IN_APP;
 const FORMAT: u32 = 1;
 const REVISION_TAG: &str = "revision=";
 const VOLUME_TAG: &str = "volume=";

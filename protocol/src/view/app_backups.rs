@@ -42,11 +42,14 @@ impl View<'_> {
         self.backup_destination(&qualify(self.namespace, volume)).is_some()
     }
 
-    /// Whether some volume of an app gets backups, and each such volume has one.
+    /// Whether some volume of an app gets backups, and each such volume has one with its present target and secret.
     pub(super) fn has_backups_of(&self, app: &str) -> bool {
         let mut volumes = self.volumes_of_app(app);
         volumes.retain(|volume| self.gets_backups(volume));
-        let has_one = |volume: &String| self.backup_source(volume).is_some_and(|source| source.last.is_some());
+        let has_one = |volume: &String| {
+            let stored = qualify(self.namespace, volume);
+            self.last_backup(&stored).is_some() && !self.is_backup_outdated(&stored)
+        };
         !volumes.is_empty() && volumes.iter().all(has_one)
     }
 

@@ -8,6 +8,7 @@ use crate::api::{DrillStatus, VolumeBackupStatus};
 use crate::base::ids::{AppId, PeerId};
 use crate::base::time::rfc3339;
 use crate::model::AppSpec;
+use crate::model::backup_record::BackupAccess;
 use crate::model::drill::DrillReport;
 use crate::model::namespace::cli_for;
 use crate::steward::cron::{LATE_MS, next_run};
@@ -37,6 +38,8 @@ struct History {
     passed: Option<(u64, u64)>,
     failed: Option<(u64, String)>,
     running_on: Option<PeerId>,
+    /// Whether a target or a secret has changed since the drill that passed.
+    is_outdated: bool,
 }
 
 impl View<'_> {
@@ -49,26 +52,43 @@ impl View<'_> {
         let mut history = History::default();
         // A time from a clock that was ahead must not hide a later result.
         let is_past = |at: u64| at <= self.cluster_time().saturating_add(LATE_MS);
+        let mut proved = None;
         for report in self.reports_of::<DrillReport>(&app.namespace, &app.name) {
             let DrillReport { generation, running_since, passed, failed, .. } = report.value;
             if generation != app.generation {
                 continue;
             }
-            history.passed = history.passed.max(passed.filter(|(at, _)| is_past(*at)));
+            if passed > history.passed && passed.is_some_and(|(at, _)| is_past(at)) {
+                history.passed = passed;
+                proved = report.value.proved;
+            }
             history.failed = history.failed.max(failed.filter(|(at, _)| is_past(*at)));
             if running_since.is_some() && self.is_up_now(&report.peer) {
                 history.running_on = Some(report.peer);
             }
         }
+
+        if let Some((began, _)) = history.passed {
+            let is_proved = |access: &BackupAccess| match &proved {
+                Some(proved) => proved.contains(access),
+                None => !self.was_set_since(access, began),
+            };
+            history.is_outdated =
+                !self.in_namespace(&app.namespace).backup_destinations(&app.name).iter().all(is_proved);
+        }
         history
     }
 
-    /// The start of the next scheduled drill. The first one starts as soon as all volumes with backups have one.
+    /// The start of the next scheduled drill. The first one starts as soon as all volumes with backups have one, and
+    /// so does the first one after a change of their target or secret.
     fn next_drill(&self, app: &AppId, spec: &AppSpec, history: &History) -> Option<u64> {
         let now = self.cluster_time();
         spec.drill_schedules().next()?;
         let passed_at = history.passed.map(|(at, _)| at);
         let failed_at = history.failed.as_ref().map(|(at, _)| *at);
+        if history.is_outdated && passed_at > failed_at && self.in_namespace(&app.namespace).has_backups_of(&app.name) {
+            return Some(now);
+        }
         match passed_at.max(failed_at) {
             Some(last) => spec.drill_schedules().filter_map(|cron| next_run(cron, last, now)).min(),
             None => self.in_namespace(&app.namespace).has_backups_of(&app.name).then_some(now),
@@ -97,11 +117,12 @@ impl View<'_> {
     fn status_of_drills(&self, app: &AppId, spec: &AppSpec) -> Option<DrillStatus> {
         let history = self.drill_history(app);
         let next_at = self.next_drill(app, spec, &history);
-        let History { passed, failed, running_on } = history;
+        let History { passed, failed, running_on, is_outdated } = history;
         if spec.drill_schedules().next().is_none() && passed.is_none() && failed.is_none() && running_on.is_none() {
             return None;
         }
         let failed = failed.filter(|(failed_at, _)| passed.is_none_or(|(passed_at, _)| *failed_at > passed_at));
+        let passed = if is_outdated { None } else { passed };
         Some(build!(DrillStatus {
             namespace: app.namespace.clone(),
             app: app.name.clone(),
@@ -129,7 +150,7 @@ impl View<'_> {
         let saved = backups.iter().filter(|backup| backup.age_ms.is_some());
         let saved: BTreeSet<(&str, &str)> = saved.map(|backup| (&*backup.namespace, &*backup.volume)).collect();
         let apps = self.apps_within(reach).take_while(|_| !saved.is_empty());
-        for (AppId { namespace, name, .. }, document) in apps.filter(|(_, document)| is_lasting(document)) {
+        for (app @ AppId { namespace, name, .. }, document) in apps.filter(|(_, document)| is_lasting(document)) {
             let drill = drills.iter().find(|drill| (&drill.namespace, &drill.app) == (namespace, name));
             let age_ms = drill.and_then(|drill| drill.age_ms);
             let is_settled = age_ms.is_some_and(|ms| ms < PROOF_MS)
@@ -139,7 +160,11 @@ impl View<'_> {
             if is_settled || !self.in_namespace(namespace).volumes_of_app(name).iter().any(is_saved) {
                 continue;
             }
-            let since = age_ms.map_or("yet".into(), |ms| format!("for {} days", ms / DAY_MS));
+            let since = match age_ms {
+                Some(ms) => format!("for {} days", ms / DAY_MS),
+                None if self.drill_history(app).is_outdated => "since its backup target or secret changed".into(),
+                None => "yet".into(),
+            };
             let text = format!("no drill has restored {name} {since}");
             let finding = Finding::new(Finding::BACKUP_UNPROVEN, Some(namespace), name, text).in_app(name);
             all.push(finding.cured_by(format!("`{} app drill {name}` proves its backups", cli_for(namespace))));
@@ -183,6 +208,9 @@ impl View<'_> {
         let own = reports.find(|report| report.peer == self.brain.me() && report.value.generation == generation);
         let mut report = own.map(|report| report.value).unwrap_or_default();
         report.generation = generation;
+        if report.running_since.is_none() {
+            report.reading = Some(self.drill_sources(name));
+        }
         Some(report)
     }
 

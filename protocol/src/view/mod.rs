@@ -9,6 +9,7 @@ mod apps;
 mod auto_resources;
 mod autoscale;
 mod awaited;
+mod backup_secrets;
 mod budgets;
 mod certificate_choice;
 mod certificate_work;
@@ -114,6 +115,7 @@ use crate::model::app::NAMESPACE;
 
 pub use advice::AdviceDraft;
 pub use app_claims::AppClaims;
+pub use backup_secrets::{BackupUse, Repository};
 pub use certificate_work::{CertificateNeeds, CertificateWork};
 pub use certificates::CertificateSource;
 pub use cluster_backups::{BackupTurn, OwnImage};

@@ -10,7 +10,7 @@ use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::volumes;
 use crate::membership::State;
-use crate::model::backup_record::BackupRecord;
+use crate::model::backup_record::{BackupRecord, Outcome, Success};
 use crate::model::backup_target::Target;
 use crate::model::container::unallowed;
 use crate::model::format::time;
@@ -18,7 +18,7 @@ use crate::model::namespace::{cli_for, qualify, unqualify};
 use crate::model::protection::{BackupPolicy, Retention};
 use crate::model::setting::CLUSTER;
 use crate::model::{ClaimState, Executor, Machine, TaskSpec, Volume};
-use crate::steward::backups::Timing;
+use crate::steward::backups::{Next, Timing};
 use crate::steward::repository::{Ancestors, Check, Lineage};
 use crate::wire::PROTOCOL_POOL;
 
@@ -61,6 +61,8 @@ pub struct BackupJob {
     pub target: Target,
     /// The name of the secret in the volume's namespace.
     pub secret: String,
+    /// When that secret was set.
+    pub secret_version: u64,
     pub keep: Retention,
     /// Whether `keep` applies separately to the backups of earlier volumes with this name.
     pub spares_predecessors: bool,
@@ -125,6 +127,23 @@ impl View<'_> {
         let namespace = unqualify(stored).0;
         let (_, record) = index.volumes.backups.get(stored)?;
         (index.namespaces.get(namespace)?.incarnation == record.incarnation).then_some(record)
+    }
+
+    /// The last backup that was stored for the volume with this stored name.
+    pub(super) fn last_backup(&self, stored: &str) -> Option<&Success> {
+        self.backup_record(stored)?.success.as_ref()
+    }
+
+    /// The name of the machine that has last tried to back a volume up.
+    pub(super) fn last_backup_attempt_by(&self, stored: &str) -> Option<String> {
+        self.brain.index().volumes.backups.get(stored).map(|(owner, _)| self.name_of(owner))
+    }
+
+    /// Whether a volume's target or secret has changed since its last backup, which then says nothing about the next.
+    pub(super) fn is_backup_outdated(&self, stored: &str) -> bool {
+        let Some(success) = self.last_backup(stored) else { return false };
+        let Some((target, secret)) = self.backup_destination(stored) else { return false };
+        !self.proves(success, &self.in_namespace(unqualify(stored).0).backup_access(&target, &secret))
     }
 
     fn backup_timing<'a>(&'a self, volume: &Volume, settings: &'a Settings) -> Timing<'a> {
@@ -193,7 +212,19 @@ impl View<'_> {
 
         let mut timing = self.backup_timing(volume, &settings);
         timing.is_ready = timing.is_early() && self.is_ready_for_backup(volume, &settings);
-        let next = timing.next();
+        let mut next = timing.next();
+
+        // A changed secret is tried at once, like a new target. A failure has its retries, a new volume may be empty by
+        // mistake, and a rotation needs the repository to itself.
+        let namespace = self.in_namespace(unqualify(stored).0);
+        let has_succeeded =
+            |record: &BackupRecord| record.outcome == Outcome::Succeeded && record.started_at >= volume.made_at;
+        if timing.record.is_some_and(has_succeeded)
+            && self.is_backup_outdated(stored)
+            && !namespace.is_rotating(&secret)
+        {
+            next = Some(Next { at: timing.now, is_retry: false });
+        }
 
         let success = timing.record.and_then(|record| record.success.as_ref());
         let last = success.map(|success| &success.stored).filter(|last| last.to == target.to_string());
@@ -202,6 +233,7 @@ impl View<'_> {
 
         Ok(BackupJob {
             volume: volume.clone(),
+            secret_version: namespace.backup_access(&target, &secret).version,
             target,
             secret,
             keep: settings.policy.keep,
@@ -317,6 +349,7 @@ impl View<'_> {
             running: is_up && record.is_some_and(|record| record.outcome.is_running()),
             failed: current_problem.is_some(),
             overdue: timing.is_some_and(|timing| timing.is_overdue(is_up)),
+            outdated: self.is_backup_outdated(stored),
             repository,
         }))
     }
@@ -346,7 +379,7 @@ impl View<'_> {
         volumes.into_iter().filter_map(|(_, volume)| self.backup_status(&volume.name)).collect()
     }
 
-    /// A scheduled backup that has failed, is overdue, or has never run.
+    /// A scheduled backup that has failed, is overdue, or has never run with its target and secret.
     pub(super) fn backup_finding(&self, backup: &VolumeBackupStatus) -> Option<Finding> {
         let volume = &backup.volume;
         let finding = |kind, text| self.of_volume(kind, &qualify(&backup.namespace, volume), text);
@@ -360,9 +393,12 @@ impl View<'_> {
             Some(error) if backup.failed_at.is_none() => failed(format!("cannot run: {error}")),
             Some(error) => failed(format!("failed, and {last}: {error}")),
             None if backup.overdue => failed(format!("is overdue, and {last}")).cured_by(start),
-            None if backup.age_ms.is_some() => return None,
-            None => finding(Finding::BACKUP_MISSING, format!("volume {volume} awaits its first backup"))
-                .cured_by(if backup.running { "wait for the one that runs".into() } else { start }),
+            None if backup.age_ms.is_some() && !backup.outdated => return None,
+            None => {
+                let since = if backup.outdated { " since its backup target or secret changed" } else { "" };
+                finding(Finding::BACKUP_MISSING, format!("volume {volume} awaits its first backup{since}"))
+                    .cured_by(if backup.running { "wait for the one that runs".into() } else { start })
+            }
         })
     }
 

@@ -1,12 +1,15 @@
 //! Tests that the schedule and the repository of a volume's backups outlive its peer, its machine and its cluster.
 
-use rialto_protocol::base::ids::VolumeId;
+use rialto_protocol::base::ids::{KeyId, VolumeId};
 use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::{ClientRequest, Request};
 use rialto_protocol::model::access::Scope;
 use rialto_protocol::model::backup_record::{BackupEvent, StoredBackup};
+use rialto_protocol::model::drill::DrillReport;
 use rialto_protocol::model::namespace::Namespace;
 use rialto_protocol::model::protection::BackupPolicy;
+use rialto_protocol::model::secret::Secret;
+use rialto_protocol::model::setting::SettingChange;
 use rialto_protocol::model::volume::Named;
 use rialto_sim::test_cluster::TestCluster;
 
@@ -85,4 +88,78 @@ fn the_record_of_a_backup_outlives_its_peer_its_machine_and_its_cluster() {
     cluster.run(5_000);
     assert_eq!(cluster.view(0).backup_source(VOLUME), Some(source));
     assert!(cluster.view(0).needs_restic() && cluster.view(0).backup_job(VOLUME).is_err(), "it is awaited");
+}
+
+fn set_default(cluster: &mut TestCluster, to: &str) {
+    let mut policy = BackupPolicy::default();
+    policy.to = to.into();
+    policy.schedule = "@yearly".into();
+    policy.secret = Some(Named::Shared { name: "key".into(), external: true });
+    let mut namespace = Namespace::new("default");
+    namespace.backup = Some(policy);
+    submit(cluster, 0, Request::SetNamespace(namespace).into()).unwrap();
+}
+
+fn set_secret(cluster: &mut TestCluster) {
+    let secret = Secret { name: "key".into(), at: 0, key: KeyId([1; 16]), sealed: Some(vec![1]) };
+    submit(cluster, 0, Request::Secret { secret, anew: false }.into()).unwrap();
+}
+
+fn back_up(cluster: &mut TestCluster) {
+    let holder = home(cluster);
+    let job = cluster.view(holder).backup_job(VOLUME).unwrap();
+    report(cluster, holder, BackupEvent::Started { to: job.target.to_string(), is_retry: false }).unwrap();
+
+    let mut stored = StoredBackup::default();
+    stored.to = job.target.to_string();
+    stored.secret = job.secret;
+    stored.secret_version = Some(job.secret_version);
+    report(cluster, holder, BackupEvent::Succeeded(stored)).unwrap();
+}
+
+/// Reports a drill that passes. `meanwhile` runs between its start and its end.
+fn drill(cluster: &mut TestCluster, meanwhile: impl FnOnce(&mut TestCluster)) {
+    let update = |cluster: &mut TestCluster, change: fn(&mut DrillReport, u64)| {
+        let now = cluster.view(0).cluster_time();
+        let mut own = cluster.view(0).own_drill_report("shop").unwrap();
+        own.update(|own| change(own, now));
+        submit(cluster, 0, ClientRequest::Setting(SettingChange::report("default", "shop", Some(&own)))).unwrap();
+    };
+    update(cluster, |own, now| own.running_since = Some(now));
+    meanwhile(cluster);
+    update(cluster, |own, _| own.passed = own.running_since.take().map(|since| (since, 1)));
+}
+
+#[test]
+fn a_backup_and_a_drill_prove_nothing_about_another_secret_or_target() {
+    let mut cluster = deployed(2, "volumes: ['data:/data']", "data: {}");
+    let is_proved = |cluster: &TestCluster| cluster.view(1).drill_status("shop").unwrap().restored_at.is_some();
+    let is_due = |cluster: &TestCluster| cluster.view(home(cluster)).backup_job(VOLUME).unwrap().due_in_ms == 0;
+    let outdated = "first backup since its backup target or secret changed";
+    set_default(&mut cluster, "s3:example.com/first");
+    set_secret(&mut cluster);
+    back_up(&mut cluster);
+    drill(&mut cluster, |_| {});
+    assert!(is_proved(&cluster) && !is_due(&cluster));
+
+    let repositories = cluster.view(1).repositories_of_secret("key");
+    let found: Vec<_> = repositories.iter().map(|found| (found.location.to_string(), found.has_backups)).collect();
+    let below = |name: &str| format!("s3:example.com/first/default/shop/{name}");
+    assert_eq!(found, [(below("data"), true), (below("_app"), false)]);
+    assert_eq!(cluster.view(1).repositories_of_secret("other"), []);
+
+    let changes: [fn(&mut TestCluster); 2] = [set_secret, |cluster| set_default(cluster, "s3:example.com/second")];
+    for change in changes {
+        change(&mut cluster);
+        assert!(!is_proved(&cluster) && is_due(&cluster));
+        assert!(warnings(&cluster, 1).contains(outdated), "{}", warnings(&cluster, 1));
+
+        back_up(&mut cluster);
+        assert!(!is_proved(&cluster) && !is_due(&cluster) && !warnings(&cluster, 1).contains(outdated));
+        drill(&mut cluster, |_| {});
+        assert!(is_proved(&cluster));
+    }
+
+    drill(&mut cluster, set_secret);
+    assert!(!is_proved(&cluster), "the drill has used the earlier value");
 }

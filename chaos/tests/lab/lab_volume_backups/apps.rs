@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use rialto_chaos::netns::{Lab, Output, can_mirror, run_within, until};
 
 use super::repositories::{PATIENCE, assert_fails, files_in};
-use super::{PASSWORD, machines, set_secret};
+use super::{PASSWORD, machines, restic, set_secret};
 use crate::app_file;
 use crate::restic_keys::cheapen_keys;
 
@@ -134,4 +134,44 @@ fn a_mirror_and_a_plain_volume_return_to_one_moment() {
     }
     let Some(cluster) = Cluster::start(3) else { return };
     restore_and_undo(&cluster, "copies: 2, size: 256m");
+}
+
+#[test]
+fn a_password_changes_only_by_a_rotation_which_covers_every_repository() {
+    let Some(cluster) = Cluster::start(1) else { return };
+    let file = cluster.lab.folder().join("own.env");
+    fs::write(&file, format!("RESTIC_PASSWORD={PASSWORD}")).unwrap();
+    let app = "services: {db: {image: host, command: [sleep, '999'], stop_grace_period: 0s, volumes: ['data:/data']}}
+secrets: {key: {file: own.env}}
+volumes: {data: {x-rialto: {BACKUP}}}";
+    cluster.deploy(app);
+    cluster.rialto("backups create --app shop").ok().unwrap();
+    cheapen_keys(&cluster.lab, &cluster.target, PASSWORD);
+
+    fs::write(&file, "RESTIC_PASSWORD=the second").unwrap();
+    let place = format!("backup: {{to: '{}', secret: key}}", cluster.target.display());
+    let changed = app_file(&cluster.lab, "shop", &app.replace("BACKUP", &place));
+    let plan = cluster.rialto(&format!("plan --app shop -f {}", changed.display()));
+    assert!(plan.stdout.contains("secret shop/key gets a new value"), "{plan:?}");
+    assert_fails(&plan, "wrong password");
+    assert_fails(&cluster.rialto(&format!("deploy --app shop -f {}", changed.display())), "wrong password");
+
+    // A repository that is out of reach stops the rotation halfway.
+    let rotate = format!("backups rotate-password shop/key {}", file.display());
+    let repositories = ["_app", "data"].map(|name| cluster.target.join("default/shop").join(name));
+    let away = cluster.target.join("away");
+    fs::rename(&repositories[1], &away).unwrap();
+    assert_fails(&cluster.rialto(&rotate), "the secret is unchanged");
+    fs::rename(&away, &repositories[1]).unwrap();
+    cluster.rialto(&rotate).ok().unwrap();
+
+    for repository in &repositories {
+        let opens = |password: &str| {
+            let mut command = restic(cluster.lab.machine(0), repository.to_str().unwrap());
+            command.env("RESTIC_PASSWORD", password).args(["cat", "config", "--no-lock"]);
+            run_within(&mut command, PATIENCE).unwrap().code == 0
+        };
+        assert!(opens("the second") && !opens(PASSWORD), "{}", repository.display());
+    }
+    assert!(cluster.rialto("rm --volumes --yes shop").ok().unwrap().stderr.contains("so it stays"));
 }

@@ -10,11 +10,12 @@ use rialto_protocol::compose::ToSet;
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::volume::Content;
 use rialto_protocol::wire::PROTOCOL_POOL;
+use rialto_recovery::secrets::SecretCheckBody;
 
 use super::local_files::beside;
 use crate::commands::secret;
 use crate::exit::{Exit, Failure};
-use crate::output::report;
+use crate::output::{one_line, report};
 
 /// The maximum size of a request that holds an app and its secrets. It has room for 8 MiB of secrets.
 const REQUEST_BYTES_MAX: usize = 12 << 20;
@@ -41,12 +42,68 @@ pub fn load_available(to_set: &ToSet, app: &str) -> (Secrets, Vec<String>) {
     (secrets, notes)
 }
 
+/// The names of the secrets to which a deploy gives a new value. Those that a new app sets first are left out.
+pub async fn updated(client: &Client, plan: &mut Plan, secrets: &Secrets) -> Result<Vec<String>, Failure> {
+    let mut compared: Vec<_> = secrets.iter().collect();
+    if plan.is_new && !compared.is_empty() {
+        let present = client.secrets().await?.data.secrets;
+        compared.retain(|(name, _)| present.iter().any(|row| row.name == *name));
+    }
+
+    let mut updated = Vec::new();
+    for (name, bytes) in compared {
+        match client.compare_secret(name, bytes).await {
+            Ok(answer) if answer.data.changed => updated.push(name.clone()),
+            Ok(_) => {}
+            // A comparison confirms a guess, so a viewer may not make one. A peer of protocol 2 lacks the route.
+            Err(error) if matches!(error.code(), Some(ErrorCode::Denied | ErrorCode::NotFound)) => {
+                plan.notes.push(one_line(&format!("secret {name} is not compared: {error}")));
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(updated)
+}
+
+/// Asks whether a deploy would be refused because of the secrets of its backups. Warnings are added to `notes`.
+pub async fn backup_refusal(
+    client: &Client,
+    app: &str,
+    spec: &AppSpec,
+    secrets: &Secrets,
+    notes: &mut Vec<String>,
+) -> Result<Option<Failure>, Failure> {
+    if secrets.is_empty() && spec.services.values().all(|service| service.unmounted_secrets().next().is_none()) {
+        return Ok(None);
+    }
+    let mut body = SecretCheckBody::default();
+    body.app = app.into();
+    body.spec = spec.clone();
+    body.secrets = secrets.iter().map(|(name, value)| (name.clone(), SecretBody::of(value))).collect();
+    if serde_json::to_vec(&body).is_ok_and(|json| json.len() > OLDER_BYTES_MAX) {
+        notes.push("the secrets are too large for a plan to try them on the backups".into());
+        return Ok(None);
+    }
+
+    match client.check_backup_secrets(&body).await {
+        Ok(answer) => notes.extend(answer.data.warnings.iter().map(|warning| one_line(warning))),
+        // A viewer has been told that the plan is not checked. A peer of protocol 5 lacks the route.
+        Err(error) if matches!(error.code(), Some(ErrorCode::Denied | ErrorCode::NotFound)) => {}
+        Err(error @ Error::Refused(_)) => {
+            let failure = Failure::from(error);
+            return Ok(Some(Failure { message: format!("a deploy would be refused: {}", failure.message), ..failure }));
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(None)
+}
+
 /// Adds the services that restart for a changed secret to the plan. `now` is the deployed spec.
 pub async fn add_to_plan(
     client: &Client,
     plan: &mut Plan,
     (now, then): (&AppSpec, &AppSpec),
-    secrets: &Secrets,
+    updated: &[String],
 ) -> Result<(), Failure> {
     let mut files = now.services.values().flat_map(|service| &service.container.mounts.files);
     if !files.any(|file| matches!(file.content, Content::Sealed(_))) {
@@ -63,13 +120,7 @@ pub async fn add_to_plan(
         }
         Err(error) => return Err(error.into()),
     };
-    let mut updated = Vec::new();
-    for (name, bytes) in secrets {
-        if client.compare_secret(name, bytes).await?.data.changed {
-            updated.push(name.clone());
-        }
-    }
-    plan.add_changed_secrets(now, then, &outdated, &updated);
+    plan.add_changed_secrets(now, then, &outdated, updated);
     Ok(())
 }
 
@@ -86,7 +137,8 @@ pub async fn protect_others(
         return Ok(());
     }
     let mut restarts = plan(app, Some(spec), spec);
-    add_to_plan(client, &mut restarts, (spec, spec), secrets).await?;
+    let updated = updated(client, &mut restarts, secrets).await?;
+    add_to_plan(client, &mut restarts, (spec, spec), &updated).await?;
     refuse_others(&restarts, services)
 }
 
@@ -129,7 +181,9 @@ pub async fn deploy(
             report(format!("updated secret {name}"));
         }
     }
-    Ok(client.deploy_as_planned(app, spec.clone(), change).await?.data)
+    let mut changed = client.deploy_as_planned(app, spec.clone(), change).await?.data;
+    changed.remarks.drain(..).for_each(report);
+    Ok(changed)
 }
 
 /// Whether the peer reads a body of this size.

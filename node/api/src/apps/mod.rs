@@ -144,9 +144,11 @@ async fn deploy_services(
     let spec = api.with_architectures(&app, spec).await?;
     api.check_bind_mounts(&spec).await?;
     crate::routing::passwords::check_app(&api, &app, &spec, &secrets).await?;
+    let warnings = crate::backup_secrets::check_deploy(&api, &app, &spec, &secrets).await?;
     audit_changes(&api, &app, &spec).await?;
     let mut answer = admission::commit(api, change, app, spec, secrets, services).await?;
     answer.0.data.remarks.extend(remarks);
+    answer.0.data.remarks.extend(warnings.into_iter().map(|warning| format!("warning: {warning}")));
     Ok(answer)
 }
 

@@ -34,7 +34,7 @@ use super::http::extract::{self, NoOptions, Options, change_id, switch};
 use super::http::principal::Identity;
 use super::openapi::Operation;
 use super::openapi::signature::Input;
-use super::{Shared, apps, secrets};
+use super::{Shared, apps, backup_secrets, secrets};
 use load::{LoadedApp, Report};
 use upload::ComposeUpload;
 
@@ -128,7 +128,10 @@ pub async fn plan(
     if let Some(loaded) = loaded.as_mut().filter(|_| !check) {
         match admit(&api, loaded, &mut Lookups::new()).await {
             Ok(()) if loaded.is_unchanged => plan.insert(WordedPlan::default()).plan.app.clone_from(&loaded.app),
-            Ok(()) => plan = Some(compare(&api, loaded, &mut report).await?),
+            Ok(()) => match backup_secrets::check_deploy(&api, &loaded.app, &loaded.spec, &loaded.secrets).await {
+                Ok(warnings) => plan.insert(compare(&api, loaded, &mut report).await?).notes.extend(warnings),
+                Err(problem) => report.errors.push(report.locate(problem)),
+            },
             Err(problem) if problem.status().is_client_error() => report.errors.push(report.locate(problem)),
             Err(problem) => return Err(problem),
         }
@@ -234,13 +237,18 @@ pub async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> R
     let (app, mut spec) = (&loaded.app, loaded.spec.clone());
     spec.keep_sizes(deployed.as_ref().map(|deployed| &deployed.spec));
     let mut found = plan::plan(app, deployed.as_ref().map(|deployed| &deployed.spec), &spec);
-    if let Some(deployed) = &deployed {
-        let mut updated = Vec::new();
-        for (name, value) in &loaded.secrets {
-            if api.secrets.read(secrets::stored_name(api, name)?).await.ok().flatten().as_ref() != Some(value) {
-                updated.push(name.clone());
-            }
+    let mut updated = Vec::new();
+    for (name, value) in &loaded.secrets {
+        let is_updated = match api.secrets.read(secrets::stored_name(api, name)?).await {
+            // A new app sets all its secrets, which is no news.
+            Ok(None) => deployed.is_some(),
+            present => present.ok().flatten().as_ref() != Some(value),
+        };
+        if is_updated {
+            updated.push(name.clone());
         }
+    }
+    if let Some(deployed) = &deployed {
         found.add_changed_secrets(&deployed.spec, &spec, &outdated.unwrap_or_default().outdated, &updated);
         found.notes.extend(conflict_remark(app, deployed.conflicts.len()));
     }
@@ -253,6 +261,7 @@ pub async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> R
     found.notes.extend(plan::site_notes(app, &spec, &volumes));
     found.notes.extend(api.image_volume_notes(app, &spec).await);
     let mut found = WordedPlan::new(found, deployed.as_ref().map(|deployed| &deployed.spec), &spec);
+    found.secrets = updated;
     found.mask();
     Ok(found)
 }

@@ -7,8 +7,10 @@ use rialto_protocol::api::{
     VolumeMoveRow, VolumeRow,
 };
 use rialto_protocol::model::access::Role;
+use rialto_recovery::api::RecoveryLine;
 
 use super::route::{Section, delete, get, patch, post, put};
+use crate::backup_secrets;
 use crate::cluster::scheduled_backups;
 use crate::http::authorize::Access;
 use crate::openapi::signature::{AnyMedia, Cbor, Ndjson, OpenMetrics, PrometheusText, ServerSentEvents, Session};
@@ -543,12 +545,24 @@ fn secret_routes() -> Section {
     let introduction = "No response contains the value of a secret.";
     let routes = vec![
         get("/v1/secrets", VIEWER, secrets::list).about("List the secrets."),
-        put("/v1/secrets/{name}", DEPLOYER, secrets::set).about("Set a secret."),
-        delete("/v1/secrets/{name}", DEPLOYER, secrets::remove).about("Remove a secret."),
-        post("/v1/secrets/{name}/compare", DEPLOYER, secrets::compare).about(
+        put("/v1/secrets/{name}", DEPLOYER, secrets::set)
+            .about("Set a secret. A new value for a secret of backups must open their repositories."),
+        delete("/v1/secrets/{name}", DEPLOYER, secrets::remove)
+            .about("Remove a secret, unless it has the password of backups."),
+        post("/v1/secrets/{name}/compare", DEPLOYER, secrets::compare).for_peers().about(
             "Test whether a value would change a secret. It stores nothing. A comparison confirms a guessed \
              value, so a viewer may not make one.",
         ),
+        post("/v1/backup-secrets/check", DEPLOYER, backup_secrets::check).about(
+            "Validate the secrets of an app's backups, and try new values on the repositories. It stores nothing, and \
+             fails as the deploy would.",
+        ),
+        post("/v1/backup-secrets/{name}/rotate", DEPLOYER, backup_secrets::rotate)
+            .returns::<Ndjson<RecoveryLine>>()
+            .about(
+                "Set a secret, and give its password to all repositories that use it. It continues if the client \
+             disconnects. Repeating it finishes an interrupted rotation.",
+            ),
     ];
     Section { name: "Secrets", introduction, routes }
 }

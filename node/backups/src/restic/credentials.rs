@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::Target;
 use super::error::{Cause, Error};
 
-const PASSWORD: &str = "RESTIC_PASSWORD";
+pub(super) const PASSWORD: &str = "RESTIC_PASSWORD";
 const ACCESS_KEY: &str = "AWS_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
 const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
@@ -46,6 +46,14 @@ impl Credentials {
                 continue;
             }
             let (name, value, after) = entry(rest).map_err(|why| invalid(format!("has {why} in line {number}")))?;
+            // The next line would fail as an unknown name, which does not tell the user what to do.
+            let is_quoted = line(rest).0.split_once('=').is_some_and(|(_, text)| text.starts_with(['\'', '"']));
+            if FILES.contains(&name) && !is_quoted && continues(after) {
+                return Err(invalid(format!(
+                    "has a value of several lines without quotes in line {number}; put single quotes around the value \
+                     of {name}, directly after the ="
+                )));
+            }
             values.insert(name, value.to_string());
             rest = after.trim_start();
         }
@@ -73,6 +81,42 @@ impl Credentials {
         if needed.is_empty() { Ok(()) } else { Err(invalid(format!("lacks {}", needed.join(" and ")))) }
     }
 
+    /// Like [`Credentials::check`], and also checks the form of the values that become files.
+    ///
+    /// # Errors
+    ///
+    /// Names the value, and says what it must be.
+    pub fn check_files(&self, target: &Target) -> Result<(), Error> {
+        self.check(target)?;
+        for (name, label, is_used) in
+            [(SSH_KEY, "PRIVATE KEY-----", target.ssh_login().is_some()), (CA_CERTIFICATE, "CERTIFICATE-----", true)]
+        {
+            let Some(value) = self.0.get(name) else { continue };
+            let has =
+                |edge: &str| value.lines().map(str::trim).any(|line| line.starts_with(edge) && line.ends_with(label));
+            if is_used && !(has("-----BEGIN") && has("-----END")) {
+                return Err(invalid(format!(
+                    "has an incomplete {name}; give it all lines of the file from -----BEGIN to -----END, in single quotes"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn password(&self) -> Option<&str> {
+        self.0.get(PASSWORD).map(String::as_str)
+    }
+
+    /// Whether both have the same values in all that matters to a target.
+    pub fn is_same_for(&self, other: &Self, target: &Target) -> bool {
+        let matters = |name: &&'static str| match *name {
+            PASSWORD | CA_CERTIFICATE => true,
+            SSH_KEY | KNOWN_HOSTS => target.ssh_login().is_some(),
+            _ => target.is_s3(),
+        };
+        names().filter(matters).all(|name| self.0.get(name) == other.0.get(name))
+    }
+
     pub(super) fn environment(&self) -> Vec<(String, String)> {
         VARIABLES.iter().filter_map(|name| Some((name.to_string(), self.0.get(name)?.clone()))).collect()
     }
@@ -97,10 +141,20 @@ impl Credentials {
     }
 }
 
+fn names() -> impl Iterator<Item = &'static str> {
+    VARIABLES.into_iter().chain(FILES).chain(S3_OPTIONS.map(|(name, _)| name))
+}
+
+/// Whether the next line that is no comment belongs to the value before it. A line of base64 may end with `=`, but it
+/// has no underscore, unlike every name.
+fn continues(rest: &str) -> bool {
+    let next = rest.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
+    next.is_some_and(|line| !line.split_once('=').is_some_and(|(name, _)| name.contains('_')))
+}
+
 /// Parses the entry at the start of `text`. Returns its name, its value and the rest of the text.
 fn entry(text: &str) -> Result<(&'static str, &str, &str), String> {
     let text = text.strip_prefix("export ").unwrap_or(text);
-    let names = || VARIABLES.into_iter().chain(FILES).chain(S3_OPTIONS.map(|(name, _)| name));
     let unknown = || format!("no NAME=VALUE with one of the names {}", names().collect::<Vec<_>>().join(", "));
     let named = names().find_map(|name| Some((name, text.strip_prefix(name)?.strip_prefix('=')?)));
     let (name, text) = named.ok_or_else(unknown)?;
@@ -159,6 +213,44 @@ mod tests {
             let message = fault(&format!("\n{secret}\n"), "/b").unwrap();
             assert!(message.contains("line 2") && !message.contains("hunter2"), "{message}");
         }
+    }
+
+    #[test]
+    fn a_value_of_several_lines_needs_quotes() {
+        for value in
+            ["-----BEGIN KEY-----\nhunter2=\n-----END KEY-----", "\nhunter2", "nas hunter2\n# nas\nnas hunter2=="]
+        {
+            for name in FILES {
+                let message = fault(&format!("RESTIC_PASSWORD=p\n{name}={value}\n"), "/b").unwrap();
+                assert!(message.contains("without quotes in line 2") && message.contains(name), "{message}");
+                assert!(!message.contains("hunter2"), "{message}");
+            }
+        }
+        assert_eq!(fault("SSH_KNOWN_HOSTS=nas key==\n\nexport RESTIC_PASSWORD=p", "/b"), None);
+    }
+
+    #[test]
+    fn a_key_must_be_a_whole_file() {
+        let target = Target::parse("sftp:u@nas:b").unwrap();
+        let is_valid = |key: &str| {
+            let secret = format!("RESTIC_PASSWORD=p\nSSH_KNOWN_HOSTS=n\nSSH_PRIVATE_KEY='{key}'");
+            Credentials::parse(secret.as_bytes()).unwrap().check_files(&target).is_ok()
+        };
+        let key = "-----BEGIN OPENSSH PRIVATE KEY-----\nabc\n-----END OPENSSH PRIVATE KEY-----";
+        assert!(is_valid(key));
+        for wrong in [key.replace('\n', "\\n").as_str(), &key[..40], "~/.ssh/id_ed25519", "ssh-ed25519 AAAA"] {
+            assert!(!is_valid(wrong), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn only_the_values_for_a_target_matter_to_it() {
+        let parse = |secret: &str| Credentials::parse(secret.as_bytes()).unwrap();
+        let old = parse("RESTIC_PASSWORD=p\nAWS_ACCESS_KEY_ID=a");
+        let is_same = |new: &str, target: &str| old.is_same_for(&parse(new), &Target::parse(target).unwrap());
+        assert!(is_same("# new\nRESTIC_PASSWORD='p'\nAWS_ACCESS_KEY_ID=b", "/b"));
+        assert!(!is_same("RESTIC_PASSWORD=p\nAWS_ACCESS_KEY_ID=b", "s3:example.com/b"));
+        assert!(!is_same("RESTIC_PASSWORD=q\nAWS_ACCESS_KEY_ID=a", "/b"));
     }
 
     #[test]

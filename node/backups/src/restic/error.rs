@@ -90,6 +90,7 @@ const PHRASES: [(Cause, &[&str]); 9] = [
 ];
 
 /// What messages say about a repository, and what they leave out.
+#[derive(Clone)]
 pub(super) struct Context {
     pub repository: String,
     /// The repository as restic sees it.

@@ -14,6 +14,7 @@
 //! | `upload` | Stores a stream, but only if it is complete |
 //! | `archive` | Turns a backup of files into the archive of a volume |
 //! | `contents` | Counts the entries of a backup, which its archive must have |
+//! | `keys` | Adds and removes the keys of passwords |
 //! | `upkeep` | Checks a repository, and deletes backups |
 //!
 //! # Invariants
@@ -27,6 +28,7 @@ mod credentials;
 mod error;
 mod host;
 mod installation;
+mod keys;
 mod output;
 mod process;
 #[cfg(test)]

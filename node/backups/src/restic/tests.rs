@@ -128,3 +128,20 @@ async fn a_listing_reports_the_backup_that_restic_skips_and_a_check_finds_it() {
     assert!(inventory.backups.is_empty() && inventory.gap.is_some(), "{inventory:?}");
     assert_eq!(restic.check(1, 1).await.unwrap_err().cause, Cause::Damaged);
 }
+
+#[tokio::test]
+async fn a_new_key_opens_the_repository_and_a_removed_one_does_not() {
+    if !has_restic() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let old = open(dir.path(), "old").await;
+    old.prepare().await.unwrap();
+
+    let new = old.with_password("new $word");
+    assert_eq!(new.key().await, Ok(None));
+    old.add_key("new $word").await.unwrap();
+    new.remove_key(&old.key().await.unwrap().unwrap()).await.unwrap();
+    assert_eq!(old.key().await, Ok(None));
+    new.probe().await.unwrap();
+}

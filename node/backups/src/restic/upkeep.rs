@@ -30,7 +30,7 @@ impl Restic {
         }
         for some in backups.chunks(IDS_MAX) {
             let ids = some.iter().map(|backup| backup.id.as_str());
-            self.run_alone(&["forget"].into_iter().chain(ids).collect::<Vec<_>>()).await?;
+            self.run_alone(&["forget"].into_iter().chain(ids).collect::<Vec<_>>(), Patience::Long).await?;
         }
         // restic 0.18 reports success although it could not delete a backup.
         let left = self.inventory().await?.backups;
@@ -39,7 +39,7 @@ impl Restic {
             let id = backup.short_id();
             return Err(Error::other(format!("cannot delete backup {id}; check the permissions of {repository}")));
         }
-        self.run_alone(&["prune"]).await
+        self.run_alone(&["prune"], Patience::Long).await
     }
 
     /// Deletes the backups that `keep` does not select, and their data, whichever cluster took them. An empty `keep`
@@ -59,16 +59,16 @@ impl Restic {
         let groups = if per_tag { "--group-by=tags" } else { "--group-by=host" };
         let mut arguments = vec!["forget", "--prune", "--host", HOST, groups];
         arguments.extend(flags.iter().map(String::as_str));
-        self.run_alone(&arguments).await
+        self.run_alone(&arguments, Patience::Long).await
     }
 
-    /// Runs a command that locks the whole repository.
-    async fn run_alone(&self, arguments: &[&str]) -> Result<(), Error> {
-        match self.run(arguments, Patience::Long).await {
+    /// Runs a command that needs a lock, even if a dead process has left one.
+    pub(super) async fn run_alone(&self, arguments: &[&str], patience: Patience) -> Result<(), Error> {
+        match self.run(arguments, patience).await {
             // The first removal takes a stale lock for a live one if a new process happens to have its process ID.
             Err(error) if error.cause == Cause::Locked => {
                 self.open().await?;
-                self.run(arguments, Patience::Long).await
+                self.run(arguments, patience).await
             }
             result => result,
         }

@@ -170,6 +170,7 @@ async fn attempt(
     (stored.id, stored.bytes, stored.is_dump) = (id.clone(), bytes, !job.dump.is_empty());
     (stored.to, stored.secret, stored.warning) = (job.target.to_string(), job.secret.clone(), warning.clone());
     stored.checked = checked;
+    stored.secret_version = Some(job.secret_version);
     record(scoped, job, BackupEvent::Succeeded(stored)).await?;
     let repository = job.target.of_volume(&job.volume.name).to_string();
     Ok(Ok(VolumeBackupLine::Saved { id, repository, bytes, added_bytes, warning }))
@@ -252,7 +253,7 @@ async fn require_mounted(scoped: &Scoped, job: &BackupJob, repository: &Target) 
 }
 
 /// Whether a repository is a directory of this machine that does not exist.
-async fn is_absent(repository: &Target) -> bool {
+pub(super) async fn is_absent(repository: &Target) -> bool {
     let Some(directory) = repository.directory() else { return false };
     tokio::fs::try_exists(Path::new(directory).join("config")).await.is_ok_and(|exists| !exists)
 }

@@ -2,7 +2,10 @@
 
 use rialto_node_backups::restic::{Backup, Cause, Inventory, Restic, Target};
 use rialto_protocol::api::ErrorCode;
+use rialto_protocol::event::ClientRequest;
+use rialto_protocol::model::backup_record::AppRepository;
 use rialto_protocol::model::namespace::{cli_for, qualify};
+use rialto_protocol::model::setting::SettingChange;
 use rialto_protocol::steward::repository::{Lineage, Listed, REQUESTED};
 use rialto_recovery::api::LATEST;
 use rialto_recovery::manifest::{BYTES_MAX, FILE, Manifest, REPOSITORY};
@@ -19,6 +22,9 @@ pub struct Manifests {
     lineage: Lineage,
     /// The command that lists the backups.
     listing: String,
+    scoped: Scoped,
+    /// Tells the cluster that the repository has a backup, so that it protects the secret.
+    record: SettingChange,
 }
 
 impl Manifests {
@@ -28,6 +34,7 @@ impl Manifests {
         let stored = qualify(scoped.namespace(), &format!("{app}/{REPOSITORY}"));
         let repository = target.of_volume(&stored);
         let credentials = credentials(scoped, &secret, &repository).await?;
+        let to = target.to_string();
         let asked = (app.to_string(), repository.clone());
         let found = scoped.read(move |view| {
             // A directory may exist only on the machines that have backed the volumes up.
@@ -37,6 +44,8 @@ impl Manifests {
         });
         let (machine, lineage) = found.await?;
         let machine = machine.map_err(|message| Problem::new(ErrorCode::Denied, message))?;
+        let known = AppRepository { to, secret, machine: machine.1.clone() };
+        let record = SettingChange::set("rialto", scoped.namespace(), app, &known);
         let pool = if writes { &scoped.backups.writers } else { &scoped.backups.readers };
         let permit = pool.take(scoped.namespace()).await;
         let plan = Plan {
@@ -51,7 +60,7 @@ impl Manifests {
             Some(_) if !writes => problem.hint(format!("{app} may have no backup as a whole yet")),
             _ => problem,
         })?;
-        Ok(Self { repository, restic, lineage, listing })
+        Ok(Self { repository, restic, lineage, listing, scoped: scoped.clone(), record })
     }
 
     /// Stores a manifest, reads it back, and returns the ID of the backup.
@@ -67,6 +76,10 @@ impl Manifests {
         let id = upload.finish().await?.id;
         if self.read(&id).await?.1 != *manifest {
             return Err(Problem::new(ErrorCode::Conflict, format!("backup {id} differs from what was stored")));
+        }
+        if let Err(error) = self.scoped.handle.submit(ClientRequest::Setting(self.record.clone())).await {
+            // The backup is stored, and the app's settings still lead to it.
+            tracing::warn!(repository = %self.repository, %error, "cannot record the repository of an app");
         }
         Ok(id)
     }

@@ -9,6 +9,7 @@
 //! - `manifests`: the repository with the revisions of a whole app.
 //! - `choice`: finds the backup that an ID or `latest` stands for.
 //! - `task`: starts the task in which restic runs.
+//! - `trial`: tries a new value of a secret on its repositories. `rotation` changes their password.
 //! - `upkeep`: checks a repository after a backup, and deletes old backups.
 
 pub(crate) mod choice;
@@ -16,10 +17,12 @@ mod dump;
 pub mod job;
 pub mod manifests;
 pub mod read;
+pub mod rotation;
 mod schedule;
 mod source;
 mod staging;
 mod task;
+pub mod trial;
 pub(crate) mod upkeep;
 
 pub(crate) use schedule::start;

@@ -31,6 +31,8 @@ pub struct VolumeBackupStatus {
     pub failed: bool,
     /// Whether a scheduled backup is more than an hour late.
     pub overdue: bool,
+    /// Whether the target or its secret has changed since the last backup that was stored.
+    pub outdated: bool,
 }
 
 /// The response of `GET /v1/volumes/{name}/backups`.

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup_target::Target;
 use super::namespace::stored_fault;
+use super::setting::Topic;
 use super::volume::{STAMP_MS_MAX, whole_name_fault};
 
 /// The maximum length of a message in a record, in characters.
@@ -70,9 +71,46 @@ pub struct StoredBackup {
     /// The target, and the name of its secret in the namespace.
     pub to: String,
     pub secret: String,
+    /// When that secret was set. Older peers omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret_version: Option<u64>,
     /// Why the repository was not checked, or the old backups were not deleted.
     pub warning: Option<String>,
     pub checked: Checked,
+}
+
+/// A target with one value of its secret. A backup or a drill proves nothing about another.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+#[doc(hidden)]
+pub struct BackupAccess {
+    pub to: String,
+    /// The name of the secret in the namespace.
+    pub secret: String,
+    /// When the secret was set, which reveals nothing about its value. It is 0 if the secret is not set.
+    pub version: u64,
+}
+
+/// Where the last backup of a whole app went. The setting has the name of the app, and outlives it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[doc(hidden)]
+pub struct AppRepository {
+    /// The target, and the name of its secret in the namespace.
+    pub to: String,
+    pub secret: String,
+    /// The name of the machine that wrote to it.
+    pub machine: String,
+}
+
+impl AppRepository {
+    /// The last part of the repository's path. No volume can have this name.
+    pub const NAME_IN_APP: &'static str = "_app";
+}
+
+impl Topic for AppRepository {
+    const NAME: &'static str = "app-repository";
+    const MAX: usize = 4_096;
 }
 
 /// The checks that have found a repository sound.

@@ -1,8 +1,11 @@
 //! Drills, which prove that an app's backups restore: their settings, the mark of their copies, and their results.
 
+use std::collections::BTreeSet;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::backup_record::BackupAccess;
 use super::container::VALUE_BYTES_MAX;
 use super::protection::schedule_fault;
 use super::setting::Topic;
@@ -106,6 +109,28 @@ pub struct DrillReport {
     pub passed: Option<(u64, u64)>,
     /// The start of the last drill that failed, and the reason.
     pub failed: Option<(u64, String)>,
+    /// What the drill that has not ended reads, and what the last one that passed has read. Older peers omit both.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reading: Option<BTreeSet<BackupAccess>>,
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proved: Option<BTreeSet<BackupAccess>>,
+}
+
+impl DrillReport {
+    /// Applies a change. A drill that passes with it proves what it began to read, whatever has changed since.
+    #[doc(hidden)]
+    pub fn update(&mut self, change: impl FnOnce(&mut Self)) {
+        let passed = self.passed;
+        change(self);
+        if self.passed != passed {
+            self.proved.clone_from(&self.reading);
+        }
+        if self.running_since.is_none() {
+            self.reading = None;
+        }
+    }
 }
 
 impl Topic for DrillReport {

@@ -34,6 +34,7 @@ const EXCEPTIONS: &[(&str, &str, Recording)] = &[
     ("POST", "/v1/locks/sessions", Recording::Summary),
     ("DELETE", "/v1/locks/sessions/{session}", Recording::Summary),
     ("POST", "/v1/locks/sessions/{session}/renew", Recording::Summary),
+    ("POST", "/v1/backup-secrets/check", Recording::Summary),
     ("POST", "/v1/secrets/{name}/compare", Recording::Summary),
     ("POST", "/v1/terminals/input", Recording::Summary),
 ];

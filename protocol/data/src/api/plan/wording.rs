@@ -42,6 +42,9 @@ pub struct WordedPlan {
     /// as that file writes them. A list has one change for each entry.
     #[serde(default)]
     pub settings: BTreeMap<String, Vec<FieldChange>>,
+    /// The names of the secrets that get a new value, also those that no task reads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<String>,
 }
 
 impl WordedPlan {
@@ -57,7 +60,12 @@ impl WordedPlan {
             }
             settings.insert(service.service.clone(), changes);
         }
-        Self { plan, settings }
+        Self { plan, settings, secrets: Vec::new() }
+    }
+
+    /// Whether the deploy would change neither a service nor a secret.
+    pub fn changes_nothing(&self) -> bool {
+        self.plan.is_empty() && self.secrets.is_empty()
     }
 }
 
