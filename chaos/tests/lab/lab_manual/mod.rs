@@ -46,7 +46,7 @@ fn the_tutorial_ends_with_an_app_that_survives_a_deletion_and_the_loss_of_all_ma
     reader.follow(&mut tutorial, "Clean up");
     tutorial.finish();
     // This secret belongs to the wiki, not to the tutorial.
-    reader.run("rialto secret rm backup");
+    reader.run("rialto secret rm --force backup");
     reader.wait(
         "left=$(rialto app ls; rialto volume ls; rialto secret ls; rialto notify ls)
         [[ ! $left =~ notes|backup|ops|pulse ]]",

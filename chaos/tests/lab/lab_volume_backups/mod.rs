@@ -99,7 +99,14 @@ fn a_volume_is_backed_up_by_default_and_restored_after_the_loss_of_its_machine()
         out.stdout.contains("s old") && !out.stdout.contains("failed")
     });
 
-    set_secret(&lab, "team", "RESTIC_PASSWORD=mistaken\n");
+    let mistaken = lab.folder().join("mistaken.env");
+    fs::write(&mistaken, "RESTIC_PASSWORD=mistaken\n").unwrap();
+    let replace = ["secret", "create", "--replace", "key", mistaken.to_str().unwrap()];
+    for command in [&replace[..], &["secret", "rm", "--yes", "key"]] {
+        let refused = in_namespace(first, "team", command);
+        assert!(refused.code == 4 && refused.stderr.contains("team/_shared/media"), "{refused:?}");
+    }
+    in_namespace(first, "team", &[&replace[..], &["--force"]].concat()).ok().unwrap();
     back_up_until(first, "team", "media", |output| output.code == 4 && output.stderr.contains("wrong password"));
     wait_for_output("the warning", first, &["status"], |output| output.stdout.contains("wrong password"));
     let failed = r#"rialto_volume_backup_failed{namespace="team",volume="media"}"#;

@@ -17,7 +17,7 @@ const VERBS: [&str; 12] =
 const OWN_ACTIONS: [(&str, &str); 15] = [
     ("app", "restore drill"),
     ("audit", "retention"),
-    ("backups", "export"),
+    ("backups", "export rotate-password"),
     ("context", "login use connect-string root"),
     ("image", "pull import save gc"),
     ("locks", "break voters force-new-group"),

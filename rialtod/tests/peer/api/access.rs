@@ -177,7 +177,9 @@ const EXPECTED: &str = "
     GET    /v1/secrets                        viewer
     PUT    /v1/secrets/{name}                 deployer
     DELETE /v1/secrets/{name}                 deployer
-    POST   /v1/secrets/{name}/compare         deployer
+    POST   /v1/secrets/{name}/compare         deployer peer
+    POST   /v1/backup-secrets/check           deployer
+    POST   /v1/backup-secrets/{name}/rotate   deployer
     GET    /v1/sso                            anyone   peer
     GET    /v1/sso/begin                      anyone   peer
     POST   /v1/sso/exchange                   anyone   peer
