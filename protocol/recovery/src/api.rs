@@ -111,7 +111,8 @@ pub struct DrillBody {
     pub timeout_ms: Option<u64>,
 }
 
-/// One line of the response to a backup, a restore or a drill of an app (`application/x-ndjson`).
+/// One line of the response to a backup, a restore or a drill of an app, or to the rotation of a password
+/// (`application/x-ndjson`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -134,6 +135,8 @@ pub enum RecoveryLine {
     Accepted { id: String },
     /// The last line of a cancellation, with the state of the app in words.
     Cancelled { outcome: String },
+    /// The last line of a rotation, with the repositories that have the new password in place of the old one.
+    Rotated { repositories: Vec<String> },
 }
 
 /// What a restore or a drill reads.
