@@ -201,6 +201,13 @@ pub enum ClientRequest {
     RulesApplied {
         withdrawn: Vec<(PeerId, ClaimId)>,
     },
+    /// Like [`Request::VolumeMake`], for a volume that a deploy is about to give copies. It is a block volume of `size`
+    /// bytes if this machine can store one. A `size` of 0 selects the default.
+    MakeBlockVolume {
+        scope: Scope,
+        name: String,
+        size: u64,
+    },
 }
 
 /// The change of a [`ClientRequest::Services`].

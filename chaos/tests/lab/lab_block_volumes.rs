@@ -124,6 +124,9 @@ fn a_volume_is_converted_filled_grown_and_converted_back() {
     eventually(lab.machine(0), "truncate -s 5M /data/large; cd /data; md5sum small large >sums");
 
     deploy(&lab, "{x-rialto: {copies: 2, size: 65m}}");
+    let is_planned = |volume: &VolumeDetails| volume.deletion.as_ref().is_some_and(|deletion| deletion.at.is_some());
+    let find = || volumes(lab.machine(0)).into_iter().find(is_planned).ok_or("none".to_string());
+    until("a time for the plain volume's deletion", PATIENCE, find).unwrap();
     remove_old_volume(lab.machine(0));
     lab.machine(0).healthy_mirror(VOLUME, PATIENCE).unwrap();
     lines = verify(lab.machine(0), lines);

@@ -5,7 +5,10 @@ use std::path::Path;
 
 use rialto_client::Client;
 use rialto_protocol::api::session::Open;
-use rialto_protocol::api::{MirrorStatus, ObjectKind, RestoreBody, VOLUME_AWAITED, VolumeDetails, VolumeRow};
+use rialto_protocol::api::{
+    MirrorStatus, ObjectKind, RestoreBody, VOLUME_AWAITED, VolumeDeletion, VolumeDetails, VolumeRow,
+};
+use rialto_protocol::model::copy_records::LEFTOVER_HOURS;
 
 use super::backup::Target;
 use super::cp::receive;
@@ -59,14 +62,14 @@ pub async fn volume(client: &Client, out: Output, volume: Volume) -> Result<(), 
 async fn inspect(client: &Client, out: Output, name: &str, machine: Option<&str>) -> Result<(), Failure> {
     let row = client.volume(name, machine).await?.data;
 
-    // The state of a mirror comes from the list.
+    // The state of a mirror and the time of a deletion come from the list.
     let listed = client.volume_list().await?.data.volumes.into_iter().find(|volume| volume.row.id == row.id);
-    match listed.filter(|volume| volume.mirror.is_some()) {
+    match listed.filter(|volume| volume.mirror.is_some() || volume.deletion.is_some()) {
         Some(mut volume) => {
             volume.row = row;
-            out.data(&volume, || inspected(&volume.row, volume.mirror.as_ref()))
+            out.data(&volume, || inspected(&volume.row, volume.mirror.as_ref(), volume.deletion.as_ref()))
         }
-        None => out.data(&row, || inspected(&row, None)),
+        None => out.data(&row, || inspected(&row, None, None)),
     }
 }
 
@@ -149,6 +152,18 @@ fn state(row: &VolumeRow) -> &str {
     if row.state == "here" { "available" } else { &row.state }
 }
 
+/// Says when the cluster deletes a volume that a mirror has replaced.
+fn deletion(deletion: &VolumeDeletion) -> String {
+    let when = match &deletion.at {
+        Some(at) => format!("at {}", human::time(at)),
+        None => format!("{LEFTOVER_HOURS}h after the mirror is verified"),
+    };
+    match &deletion.blocker {
+        Some(blocker) => format!("{when}, but not while {blocker}"),
+        None => when,
+    }
+}
+
 /// A column of `volume ls`: its title, and a volume's cell. It is shown only if some volume has a cell.
 type Column = (&'static str, fn(&VolumeDetails) -> Option<String>);
 
@@ -159,6 +174,7 @@ const COLUMNS: &[Column] = &[
     ("COPIES", |volume| volume.mirror.as_ref().map(MirrorStatus::copies_text)),
     ("BACKUP", |volume| volume.backup.as_ref().map(super::volume_backups::summary)),
     ("SNAPSHOTS", |volume| volume.snapshots.as_ref().map(volume_snapshots::summary)),
+    ("DELETION", |volume| volume.deletion.as_ref().map(deletion)),
     ("SERVICES", |volume| Some(name::services(&volume.row.services))),
 ];
 
@@ -177,7 +193,7 @@ async fn list(client: &Client, out: Output, all_namespaces: bool) -> Result<(), 
     listing.print(out, &titles, &[], "no volumes yet; declare them under `volumes:` in a Compose file")
 }
 
-fn inspected(row: &VolumeRow, mirror: Option<&MirrorStatus>) -> String {
+fn inspected(row: &VolumeRow, mirror: Option<&MirrorStatus>, planned: Option<&VolumeDeletion>) -> String {
     let mut lines = vec![
         format!("name      {}", row.name),
         format!("id        {}", row.id),
@@ -190,6 +206,7 @@ fn inspected(row: &VolumeRow, mirror: Option<&MirrorStatus>) -> String {
         lines.push(format!("size      {} in {}", human::bytes(bytes), human::count(files, "file")));
     }
     lines.extend(row.path.as_ref().map(|path| format!("path      {path}")));
+    lines.extend(planned.map(|planned| format!("deletion  {}", deletion(planned))));
     lines.extend(mirror.into_iter().flat_map(super::volume_copies::inspected));
     lines.join("\n") + "\n"
 }

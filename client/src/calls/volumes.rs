@@ -34,6 +34,19 @@ impl Client {
         self.call_json(Call::with(Method::POST, "/v1/volumes", &body)).await
     }
 
+    /// Like [`Client::make_volume`], for a volume that a deploy is about to give copies. `size` is in bytes, and 0
+    /// selects the default.
+    #[doc(hidden)]
+    pub async fn make_block_volume(
+        &self,
+        name: &str,
+        machine: Option<&str>,
+        size: u64,
+    ) -> Result<Envelope<VolumeRow>, Error> {
+        let body = VolumeBody { name: name.into(), machine: machine.map(Into::into) };
+        self.call_json(Call::with(Method::POST, format!("/v1/volumes?block_size={size}"), &body)).await
+    }
+
     /// Deletes a volume and its data (`DELETE /v1/volumes/{name}`). `force` deletes it even if an app refers to it.
     pub async fn remove_volume(
         &self,

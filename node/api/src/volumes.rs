@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::Method;
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use rialto_node_base::background;
 use rialto_protocol::api::{Envelope, ErrorCode, VolumeBody, VolumeList, VolumeRow};
@@ -39,6 +39,15 @@ pub struct VolumeOptions {
     /// Deletes the volume even if an app names it.
     #[serde(deserialize_with = "switch")]
     force: bool,
+}
+
+/// The query of a request that creates a volume.
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct MakeOptions {
+    /// For a volume that a deploy is about to give `copies`, its size in bytes, or 0 for the default. It then needs no
+    /// conversion. If the machine cannot store a copy, the volume is plain.
+    pub(crate) block_size: Option<u64>,
 }
 
 pub async fn list(api: Shared) -> Result<Json<Envelope<VolumeList>>, Problem> {
@@ -91,20 +100,36 @@ async fn scan(api: &Shared, id: VolumeId) -> std::io::Result<(u64, u64, std::pat
 pub async fn make(
     api: Shared,
     identity: Identity,
-    _: Options<NoOptions>,
+    Options(MakeOptions { block_size }): Options<MakeOptions>,
     extract::Json(VolumeBody { name, machine }): extract::Json<VolumeBody>,
 ) -> Result<Response, Problem> {
     let asked = machine.unwrap_or_else(|| api.me.hex());
     let found = api.read(move |view| view.find_machine(&asked, Eligible::Up));
     let (peer, row) = found.await??;
     if peer == api.me {
-        return match api.request(event::Request::VolumeMake { name: name.clone() }).await? {
+        let reply = match block_size {
+            Some(size) => {
+                let scope = api.caller.scope.clone();
+                api.handle.submit(event::ClientRequest::MakeBlockVolume { scope, name, size }).await?
+            }
+            None => api.request(event::Request::VolumeMake { name }).await?,
+        };
+        return match reply {
             Reply::Volume(volume) => row_of(&api, &volume.id).await,
             _ => Err(Problem::new(ErrorCode::Internal, "unexpected internal reply to the volume request")),
         };
     }
     reject_if_forwarded(&api, identity, &name)?;
-    send_json(&api, peer, &row.name, "/v1/volumes".into(), &VolumeBody { name, machine: Some(peer.hex()) }).await
+
+    let body = VolumeBody { name, machine: Some(peer.hex()) };
+    if let Some(size) = block_size {
+        let response = send_json(&api, peer, &row.name, format!("/v1/volumes?block_size={size}"), &body).await?;
+        // An older peer refuses the option. It creates a plain volume, and converts that.
+        if response.status() != StatusCode::BAD_REQUEST {
+            return Ok(response);
+        }
+    }
+    send_json(&api, peer, &row.name, "/v1/volumes".into(), &body).await
 }
 
 async fn row_of(api: &Shared, id: &VolumeId) -> Result<Response, Problem> {

@@ -246,10 +246,18 @@ impl View<'_> {
                 let minor = minor_problems(&volume.name, block, &status).into_iter();
                 all.extend(minor.map(|(kind, problem)| self.of_mirror(kind, &volume.name, &problem)));
             }
-            if let Some(ConversionPhase::Failed { reason, again_at }) =
-                index.copies.conversion(owner, &volume.id).map(|conversion| &conversion.phase)
+            if let Some(conversion) = index.copies.conversion(owner, &volume.id)
+                && let ConversionPhase::Failed { reason, again_at } = &conversion.phase
             {
-                let problem = format!("was not converted: {reason}; the next attempt is at {}", rfc3339(*again_at));
+                let when = if conversion.spared.as_ref().is_some_and(|spared| !spared.is_empty()) {
+                    let cli = cli_for(unqualify(&volume.name).0);
+                    format!("when all its tasks next restart, as with `{cli} restart APP`")
+                } else if *again_at > self.now.wall {
+                    format!("at {}", rfc3339(*again_at))
+                } else {
+                    "as soon as possible".into()
+                };
+                let problem = format!("was not converted: {reason}; the next attempt is {when}");
                 all.push(self.of_mirror(Finding::VOLUME_DEGRADED, &volume.name, &problem));
             }
         }

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::View;
-use crate::api::{VolumeDetails, VolumeList, VolumeRow};
+use crate::api::{VolumeDeletion, VolumeDetails, VolumeList, VolumeRow};
 use crate::base::ids::VolumeId;
+use crate::base::time::rfc3339;
+use crate::brain::copies::{Blocker, deletion_blocker};
 use crate::model::namespace::{qualify, unqualify};
 
 impl View<'_> {
@@ -41,6 +43,31 @@ impl View<'_> {
     pub fn volume_details(&self, row: VolumeRow) -> VolumeDetails {
         let stored = qualify(self.namespace, &row.name);
         let mirror = VolumeId::from_hex(&row.id).and_then(|id| self.mirror_status(&id, &stored));
-        build!(VolumeDetails { mirror, snapshots: self.snapshot_summary(&row), backup: self.backup_of_row(&row), row })
+        let deletion = self.deletion_of(&row, &stored);
+        build!(VolumeDetails {
+            mirror,
+            snapshots: self.snapshot_summary(&row),
+            backup: self.backup_of_row(&row),
+            deletion,
+            row
+        })
+    }
+
+    /// When the volume with this row and stored name is deleted. `None` if it stays.
+    fn deletion_of(&self, row: &VolumeRow, stored: &str) -> Option<VolumeDeletion> {
+        let id = VolumeId::from_hex(&row.id)?;
+        let index = &self.brain.index().volumes;
+        let (machine, leftover) = index.copies.leftover(&id).filter(|(machine, _)| !self.has_departed(machine))?;
+        let plain = index.get(&machine, &id).filter(|plain| plain.name == stored)?;
+
+        let blocker = match deletion_blocker(&self.brain.env, &machine, plain, leftover) {
+            Some(Blocker::MirrorGone) => return None,
+            Some(Blocker::Degraded) => Some("the mirror is not healthy"),
+            Some(Blocker::Damaged) => Some("the mirror is damaged"),
+            Some(Blocker::Unverified) => Some("no scrub has verified the mirror"),
+            Some(Blocker::Snapshots) => Some("it has snapshots that a user took"),
+            None => None,
+        };
+        Some(build!(VolumeDeletion { at: leftover.deletes_at.map(rfc3339), blocker: blocker.map(String::from) }))
     }
 }

@@ -42,6 +42,7 @@ mod losses;
 mod market;
 mod membership;
 mod mirror_changes;
+mod mirror_conversions;
 mod mirrors;
 mod mixed_versions;
 mod notify;

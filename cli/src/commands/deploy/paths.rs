@@ -273,12 +273,30 @@ impl LocalPaths {
             Err(error) => return Err(error.into()),
         };
         for (volume, machine) in machines {
-            let row = client.make_volume(&volume, machine.as_deref()).await?.data;
+            // A volume can be filled only once it is mounted, so one with a seed is converted before its first task.
+            let block_size = if self.seeds.contains_key(&volume) { None } else { spec.block_size(app, &volume) };
+            let row = create_volume(client, &volume, machine.as_deref(), block_size).await?;
             report(format!("created volume {volume} on {}", row.machine));
             created.0.push(row);
         }
         Ok(())
     }
+}
+
+async fn create_volume(
+    client: &Client,
+    name: &str,
+    machine: Option<&str>,
+    block_size: Option<u64>,
+) -> Result<VolumeRow, Failure> {
+    if let Some(size) = block_size {
+        match client.make_block_volume(name, machine, size).await {
+            // An older peer refuses the size. It creates a plain volume, and converts that.
+            Err(error) if error.code() == Some(ErrorCode::Invalid) => {}
+            answer => return Ok(answer?.data),
+        }
+    }
+    Ok(client.make_volume(name, machine).await?.data)
 }
 
 /// Whether a deploy may have to upload content or create volumes for a service.

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::paths::LocalPaths;
 use crate::http::error::Problem;
-use crate::http::extract::{Json, NoOptions, Options, Segment};
+use crate::http::extract::{Json, Options, Segment};
 use crate::http::forward::{error_response, parse};
 use crate::http::principal::Identity;
 use crate::tasks::session_client::SessionClient;
@@ -39,11 +39,16 @@ pub async fn transfer(
     if !paths.images.is_empty() {
         api.request(Request::RequireProtocol { protocol: PROTOCOL_SAFETY, feature: FEATURE.into() }).await?;
     }
-    let (app, spec, seeded) = (app.to_owned(), spec.clone(), paths.seeds.keys().cloned().collect::<Vec<_>>());
-    let placed = api.read(move |view| view.place_volumes(&app, &spec, &seeded)).await?;
+    let placed = {
+        let (app, spec, seeded) = (app.to_owned(), spec.clone(), paths.seeds.keys().cloned().collect::<Vec<_>>());
+        api.read(move |view| view.place_volumes(&app, &spec, &seeded)).await?
+    };
     for (name, machine) in placed.map_err(|message| Problem::new(ErrorCode::Unplaceable, message).at("spec"))? {
         let body = VolumeBody { name: name.clone(), machine: Some(machine) };
-        successful(volumes::make(api.clone(), identity, Options(NoOptions {}), Json(body)).await?).await?;
+        // A volume can be filled only once it is mounted, so one with a seed is converted before its first task.
+        let block_size = if paths.seeds.contains_key(&name) { None } else { spec.block_size(app, &name) };
+        let options = Options(volumes::MakeOptions { block_size });
+        successful(volumes::make(api.clone(), identity, options, Json(body)).await?).await?;
         created.push(name.clone());
         // The deploy must see the volume, or its tasks would create another one.
         measure(api, identity, &name).await?;

@@ -52,6 +52,21 @@ pub struct VolumeDetails {
     /// The scheduled backup, if the volume has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<super::VolumeBackupStatus>,
+    /// Present if the cluster will delete the volume, because a conversion has replaced it with a mirror.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deletion: Option<VolumeDeletion>,
+}
+
+/// When the cluster deletes a plain volume that a mirror has replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Build)]
+#[non_exhaustive]
+pub struct VolumeDeletion {
+    /// The earliest time in RFC 3339. Absent until the mirror has been verified.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<String>,
+    /// What the deletion waits for apart from that time, as in `the mirror is not healthy`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocker: Option<String>,
 }
 
 /// One volume.

@@ -86,6 +86,7 @@ kinds! {
     pub COPY = 96, "copy", describes_machine;
     #[doc(hidden)] pub NO_COPIES = 97, "no copies", describes_machine;
     #[doc(hidden)] pub CONVERSION = 98, "conversion", describes_machine;
+    #[doc(hidden)] pub LEFTOVER = 173, "leftover", describes_machine;
     #[doc(hidden)] pub STRAY_COPY = 151, "stray copy", describes_machine;
     #[doc(hidden)] pub BACKUP = 102, "backup", is_backed_up;
     #[doc(hidden)] pub BACKUP_SETTING = 104, "backup setting", is_backed_up;

@@ -14,6 +14,9 @@ use crate::base::ids::{MoveId, PeerId, VolumeId};
 /// The maximum number of machines in a layout. Replacements and moves exceed [`COPIES_MAX`] for a time.
 pub const MEMBERS_MAX: usize = COPIES_MAX as usize + 2;
 
+/// How long the plain volume of a conversion outlives the verification of its mirror.
+pub const LEFTOVER_HOURS: u64 = 24;
+
 /// The value of a `copy` record. Its owner is the copy's machine, and its key is the volume's ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -156,6 +159,10 @@ pub struct Conversion {
     pub failures: u32,
     /// The size of the data as the last attempt found it, in bytes.
     pub bytes: u64,
+    /// After a failure, the revisions of the services that another attempt would interrupt. That attempt waits until all
+    /// of them change, because their tasks then restart anyway. `None` if it waits only for its time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spared: Option<BTreeSet<u64>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,9 +172,10 @@ pub enum ConversionPhase {
     Copying,
     /// The machine stops the tasks and copies their last changes.
     Stopping,
-    /// The new volume has the name, and the machine deletes the old one, which no task has ever used.
+    /// The new volume has the name, and the machine deletes the old one.
     Deleting,
-    /// The old volume stays in use until the next attempt at `again_at`, in ms since the Unix epoch.
+    /// The old volume stays in use until the next attempt. `again_at` is in ms since the Unix epoch, and applies unless
+    /// [`Conversion::spared`] has a revision.
     Failed { reason: String, again_at: u64 },
 }
 
@@ -180,4 +188,15 @@ impl Conversion {
     pub fn is_valid(&self) -> bool {
         stored_fault(&self.name, whole_name_fault).is_none()
     }
+}
+
+/// The value of a `leftover` record: a plain volume that its machine deletes, because a mirror has replaced it. The
+/// record's owner is that machine, and its key is the plain volume's ID.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Leftover {
+    pub mirror: VolumeId,
+    /// Only a scrub that began at this time or later verifies the mirror, in ms since the Unix epoch.
+    pub scrub_since: u64,
+    /// The earliest time of the deletion, in ms since the Unix epoch. `None` until the mirror has been verified.
+    pub deletes_at: Option<u64>,
 }

@@ -379,6 +379,18 @@ fn without_defaults<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<Strin
     Ok(volumes)
 }
 
+impl super::AppSpec {
+    /// The size in bytes of a volume that `app` declares with copies, which is 0 by default. `None` for a plain volume.
+    #[doc(hidden)]
+    pub fn block_size(&self, app: &str, volume: &str) -> Option<u64> {
+        let mut options = self.services.values().flat_map(|service| service.volumes_with_options());
+        let (named, _) = options.find(|(named, options)| options.copies > 0 && named.of(app) == volume)?;
+
+        let sizes = self.services.values().flat_map(|service| service.container.mounts.sized());
+        Some(sizes.filter(|(sized, _)| *sized == named).map(|(_, size)| size).max().unwrap_or(0))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -50,6 +50,7 @@ mod budget;
 mod bundles;
 mod claims;
 mod container;
+mod conversions;
 mod cpu;
 mod disk;
 mod file_servers;
@@ -96,6 +97,7 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub(super) use self::conversions::follows_dependencies;
 use crate::base::ids::{AppId, ClaimId, VolumeId};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
@@ -125,6 +127,7 @@ pub(crate) struct Agent {
     global_room: global_room::GlobalRoom,
     joining: joining::Joining,
     switches: switches::Switches,
+    converted: conversions::ConvertedTasks,
     evictions: spare::Evictions,
     /// The replacements that stewards have asked this machine to prepare.
     preparations: prepare::LocalPreparations,

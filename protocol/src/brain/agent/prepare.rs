@@ -10,7 +10,7 @@ use super::Agent;
 use super::claims::{decline_unconfirmed, has_too_many_volumes};
 use crate::action::Action;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId, TaskId};
-use crate::brain::env::Env;
+use crate::brain::env::{Env, Signal};
 use crate::brain::{rules, volumes};
 use crate::effect::BadInput;
 use crate::market::bidder::{Images, LocalClaim};
@@ -22,6 +22,8 @@ use crate::wire::prepare::{Prepare, PrepareStatus, Prepared};
 
 /// How long a preparation lasts after the last request, in ms. It covers a change of steward.
 const LIFETIME_MS: u64 = 15_000;
+/// How long a preparation waits for the change that it belongs to, in ms.
+const CHANGE_MS: u64 = 5_000;
 /// Maximum number of preparations on one machine.
 const PREPARATIONS_MAX: usize = 4_096;
 
@@ -44,6 +46,8 @@ struct LocalPreparation {
     awaits_conversion: bool,
     /// The claims of other services that must end first.
     after: Vec<ClaimId>,
+    /// When this revision was first requested.
+    since_ms: u64,
     until_ms: u64,
 }
 
@@ -89,7 +93,18 @@ impl Agent {
             Ok((in_place, after)) => {
                 let (revision, until_ms) = (award.revision, env.cx.now().ms + LIFETIME_MS);
                 let (job, is_done) = self.job_for(env, &task, award, until_ms);
-                let awaits_conversion = volumes::is_converting(env, &solicit.volumes);
+                let earlier = self.preparations.tasks.get(&task).filter(|earlier| earlier.revision == revision);
+                let since_ms = earlier.map_or(env.cx.now().ms, |earlier| earlier.since_ms);
+
+                // The request can overtake its change, and only the change tells whether a volume is converted.
+                let awaits_change = !solicit.volumes.is_empty()
+                    && !knows_revision(env, &task, revision)
+                    && env.cx.now().ms < since_ms + CHANGE_MS;
+                if awaits_change {
+                    env.signal(Signal::SyncWanted(steward));
+                }
+
+                let awaits_conversion = awaits_change || volumes::is_converting(env, &solicit.volumes);
                 let preparation = LocalPreparation {
                     steward,
                     request,
@@ -98,6 +113,7 @@ impl Agent {
                     in_place,
                     awaits_conversion,
                     after: after.clone(),
+                    since_ms,
                     until_ms,
                 };
                 self.preparations.tasks.insert(task.clone(), preparation);
@@ -133,7 +149,7 @@ impl Agent {
     }
 
     /// Whether this machine is preparing a task.
-    pub(super) fn prepares(&self, task: &TaskId) -> bool {
+    pub(in crate::brain) fn prepares(&self, task: &TaskId) -> bool {
         self.preparations.tasks.contains_key(task)
     }
 
@@ -165,6 +181,7 @@ impl Agent {
             in_place: false,
             awaits_conversion: false,
             after: Vec::new(),
+            since_ms: now.ms,
             until_ms,
         };
         self.preparations.tasks.insert(task.clone(), preparation);
@@ -287,4 +304,10 @@ impl Agent {
             job.until_ms > now
         });
     }
+}
+
+/// Whether `revision` is the current one of a task's service in this peer's ledger.
+fn knows_revision(env: &Env, task: &TaskId, revision: u64) -> bool {
+    let document = env.state.documents().get(&task.app);
+    document.is_some_and(|document| document.revisions.get(&task.service) == Some(&revision))
 }

@@ -11,7 +11,6 @@ use crate::brain::env::Env;
 use crate::brain::{rules, volumes};
 use crate::model::copy_records::{CopyRecord, Layout};
 use crate::model::replica::stable_address;
-use crate::model::volume::Named;
 use crate::model::{Claim, Mode, ServiceSpec, TaskSpec, template};
 use crate::wire::PROTOCOL_SAFETY;
 use crate::wire::market::{Award, NackReason};
@@ -40,6 +39,9 @@ impl Agent {
             return Err(NackReason::Elsewhere);
         }
         let tasks: Vec<TaskId> = award.slots.iter().map(|slot| task(&slot.slot)).collect();
+        if tasks.iter().any(|task| self.awaits_new_revision(env, task, award.revision)) {
+            return Err(NackReason::Elsewhere);
+        }
         let mut sizes: BTreeMap<String, u64> =
             tasks.iter().flat_map(|task| mounts.task_sizes(task, &machine)).collect();
         // The primary of a block volume decides on its growth.
@@ -103,9 +105,9 @@ fn blocks_to_create(
     if env.state.lacks_copy_support(&env.cx.me()).is_some() {
         return if blocks.is_empty() { Ok(blocks) } else { Err(NackReason::Elsewhere) };
     }
-    // Another app may declare a shared volume, or the one on which a single run is based.
+    // Another service or app may declare the volume, such as the one on which a single run is based.
     let names = award.container.mounts.volumes.iter().filter_map(|mount| mount.name.as_ref());
-    for name in names.filter(|name| matches!(name, Named::Shared { .. }) && !name.is_template()) {
+    for name in names.filter(|name| !name.is_template()) {
         let name = name.stored(&award.app);
         if volumes::holder(env, &name).is_none()
             && let Some(declared) = env.state.declared_volume(&name).filter(|one| one.options.copies > 0)
@@ -146,7 +148,7 @@ mod tests {
     use crate::base::ids::ClaimId;
     use crate::brain::test_support::{app, founder};
     use crate::model::ClaimState;
-    use crate::model::volume::VolumeMount;
+    use crate::model::volume::{Named, VolumeMount};
     use crate::wire::market::Slot;
 
     #[test]

@@ -2,18 +2,24 @@
 //!
 //! The data is copied while the tasks run. They then stop for the last pass, and one commit gives the new volume the
 //! name and gives up the old one. Until then a failure or a restart of this peer only discards the new volume.
+//!
+//! # Invariants
+//!
+//! - A conversion stops only the tasks that mount the volume, and none of them starts while it is due.
+//! - After a failure, the next attempt stops no task that would not restart anyway.
 
 use std::collections::BTreeSet;
 
 use rialto_primitives::Backoff;
 
 use super::layout::GROW_PERCENT;
+use super::leftovers::write_leftover;
 use super::users::{Cause, stop_users, unfinished_work, users_of};
 use super::{BUSY_MS, Copies, Demand, log, may_declare};
 use crate::action::Action;
 use crate::base::codec::encode;
 use crate::base::ids::{MoveId, VolumeId};
-use crate::brain::agent::Agent;
+use crate::brain::agent::{Agent, follows_dependencies};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::rules::{self, CopyGroup};
@@ -21,7 +27,7 @@ use crate::brain::volumes::{self, volume_limit};
 use crate::ledger::record::Kind;
 use crate::membership::State;
 use crate::model::copies::Fault;
-use crate::model::copy_records::{Conversion, ConversionPhase, CopyRecord, Layout};
+use crate::model::copy_records::{Conversion, ConversionPhase, CopyRecord, LEFTOVER_HOURS, Layout, Leftover};
 use crate::model::format::amount;
 use crate::model::namespace::unqualify;
 use crate::model::options::DeclaredVolume;
@@ -39,12 +45,18 @@ const MOUNT_MS: u64 = 90_000;
 const WAIT_MS: u64 = 600_000;
 /// How long it waits for other replicas that are down, in ms.
 const REPLICAS_MS: u64 = 120_000;
+/// How long it waits for a rollout to reach its tasks, in ms.
+const ROLLOUT_MS: u64 = 300_000;
+/// How long tasks wait for the deletion of an abandoned attempt's volume, in ms.
+const DISCARD_MS: u64 = 60_000;
+/// A conversion that restarts of this peer have interrupted this often counts as failed. It may be their cause.
+const INTERRUPTIONS_MAX: u32 = 3;
 /// How long a transfer may be without progress, in ms.
 const STUCK_MS: u64 = 300_000;
 /// A pass that is longer or older than this leaves many changes behind, so another precedes the stop, in ms.
 const LONG_PASS_MS: u64 = 20_000;
 const PASSES_MAX: u32 = 4;
-/// The delay after a failure.
+/// The delay after a failure, if no task has to stop.
 const RETRY: Backoff = Backoff::from_ms(60_000, RETRY_MS_MAX).with_factor(4);
 const RETRY_MS_MAX: u64 = 86_400_000;
 /// A volume younger than this that no task has used is deleted after its conversion, in ms.
@@ -79,6 +91,8 @@ pub(super) struct Attempt {
     progressed_ms: u64,
     /// Whether the data that is no longer needed has been deleted.
     is_clean: bool,
+    /// Since when the next attempt has waited for that.
+    discarding_ms: Option<u64>,
 }
 
 impl Attempt {
@@ -176,18 +190,41 @@ impl Copies {
                 }
                 None => abandon(env, &id, attempt, record, "the volume or its options changed", 0),
             },
-            Some(record) if discard(env, agent, attempt, &record) => match (job, &record.phase) {
-                (None, _) => write_conversion(env, &id, None),
-                (Some(job), ConversionPhase::Failed { again_at, .. }) if job.goal() == record.goal => {
-                    match again_at.saturating_sub(env.cx.now().wall) {
-                        // The clock may have been set back.
-                        left_ms @ 1..=RETRY_MS_MAX => self.review.by(env.cx.now().ms + left_ms),
-                        _ => job.begin(env, agent, attempt, Some(&record)),
-                    }
+            Some(record) => {
+                let is_discarded = discard(env, agent, attempt, &record);
+                match job {
+                    Some(job) if is_discarded => self.retry(env, agent, &job, attempt, record),
+                    Some(job) => job.limit_discard(env, attempt, record),
+                    None if is_discarded => write_conversion(env, &id, None),
+                    None => {}
                 }
-                (Some(job), _) => job.begin(env, agent, attempt, Some(&Conversion { failures: 0, ..record })),
-            },
-            Some(_) => {}
+            }
+        }
+    }
+
+    /// Begins another attempt after the failed one in `record`, if that is due.
+    fn retry(&mut self, env: &mut Env, agent: &mut Agent, work: &Work<'_>, attempt: &mut Attempt, record: Conversion) {
+        if work.goal() != record.goal {
+            return work.begin(env, agent, attempt, Some(&Conversion { failures: 0, ..record }));
+        }
+        if volumes::is_conversion_due(env, &work.volume.name) {
+            return work.begin(env, agent, attempt, Some(&record));
+        }
+
+        // The record follows each service that changes alone. Two separate restarts would otherwise pass for one.
+        let revisions = volumes::interrupted_revisions(env, &work.volume.name);
+        if record.spared.is_some() && !revisions.is_empty() {
+            if record.spared.as_ref() != Some(&revisions) {
+                write_conversion(env, &work.volume.id, Some(&Conversion { spared: Some(revisions), ..record }));
+            }
+            return;
+        }
+
+        let ConversionPhase::Failed { again_at, .. } = record.phase else { return };
+        match again_at.saturating_sub(env.cx.now().wall) {
+            // The clock may have been set back.
+            left_ms @ 1..=RETRY_MS_MAX => self.review.by(env.cx.now().ms + left_ms),
+            _ => work.begin(env, agent, attempt, Some(&record)),
         }
     }
 
@@ -202,7 +239,13 @@ impl Copies {
     ) -> Result<(), String> {
         let id = work.volume.id;
         if attempt.transfer != Some(record.transfer) {
-            return Err("the peer restarted".into());
+            if record.failures >= INTERRUPTIONS_MAX {
+                return Err("the peer restarted".into());
+            }
+            // The tasks have not had their restart yet, so the next attempt follows at once.
+            let record = Conversion { failures: record.failures + 1, ..record.clone() };
+            abandon(env, &id, attempt, record, "the peer restarted", 0);
+            return Ok(());
         }
         if !work.is_mounted(env, attempt, record)? {
             return Ok(());
@@ -225,7 +268,7 @@ impl Copies {
             return self.advance_copying(env, agent, work, attempt, record);
         }
 
-        let awaited = stop_users(env, agent, &id, &work.demand.ties, Cause::Conversion);
+        let awaited = stop_users(env, agent, &id, &work.demand.mounting, Cause::Conversion);
         if awaited.is_none() {
             let transfer = Transfer::Copy { to: env.cx.me(), volumes: vec![id], is_last: true };
             attempt.start(env, record.transfer, Job::LastPass, transfer);
@@ -247,19 +290,26 @@ impl Copies {
         let ties = &work.demand.ties;
         let users = users_of(agent, &id, ties);
 
+        // A rollout that has reached a task waits for this conversion, so the conversion must not wait for it.
+        let is_asked = users.iter().any(|claim| agent.prepares(&claim.task));
+
         // After its first pass, a volume waits for the first pass of the volumes tied to it, and for earlier replicas.
         let is_sibling_behind = ties.volumes.iter().filter_map(|name| volumes::holder(env, name)).any(|(_, other)| {
             let is_running = volumes::conversion_of(env, &other.name).is_some_and(Conversion::is_running);
             is_running && self.attempts.get(&other.id).is_some_and(|other| other.passes == 0)
         });
-        if !users.is_empty() && attempt.passes > 0 && (is_sibling_behind || work.awaits_turn(env, &users)) {
+        if !users.is_empty() && attempt.passes > 0 && (is_sibling_behind || !is_asked && work.awaits_turn(env, &users))
+        {
             attempt.since_ms = now_ms;
             return Ok(());
         }
 
         let awaited = unfinished_work(env, &users).or_else(|| work.other_copies(env));
         let awaits_replicas = now_ms < attempt.since_ms + REPLICAS_MS && has_replicas_down(env, &users);
-        let is_ready = awaited.is_none() && !awaits_replicas;
+        // A task that stopped before its dependencies were updated would be down until they are.
+        let is_early = !is_asked && users.iter().any(|claim| follows_dependencies(env, &claim.task, claim.revision));
+        let awaits_rollout = is_early && now_ms < attempt.since_ms + ROLLOUT_MS;
+        let is_ready = awaited.is_none() && !awaits_replicas && !awaits_rollout;
 
         // The tasks are down during the last pass, so the earlier ones must leave it few changes.
         let is_stale = attempt.passes < PASSES_MAX && now_ms > attempt.passed_ms + LONG_PASS_MS;
@@ -309,7 +359,7 @@ impl Work<'_> {
     /// Begins an attempt, or records why none is possible now. `earlier` is the one that has failed.
     fn begin(&self, env: &mut Env, agent: &mut Agent, attempt: &mut Attempt, earlier: Option<&Conversion>) {
         let (me, now, Volume { id, name, .. }) = (env.cx.me(), env.cx.now(), self.volume);
-        if env.state.is_awaited(name) || volumes::is_missing(env, name) || volumes::move_of(env, id).is_some() {
+        if !volumes::can_convert(env, name) {
             return;
         }
         let (failures, bytes) = earlier.map_or((0, 0), |earlier| (earlier.failures, earlier.bytes));
@@ -323,11 +373,12 @@ impl Work<'_> {
         let transfer =
             earlier.filter(|_| obstacle.is_some()).map_or_else(|| MoveId(env.cx.draw16()), |one| one.transfer);
         let (to, phase) = (copy_id(&me, &transfer, id), ConversionPhase::Copying);
-        let record = Conversion { name: name.clone(), transfer, to, goal: self.goal(), phase, failures, bytes };
+        let record =
+            Conversion { name: name.clone(), transfer, to, goal: self.goal(), phase, failures, bytes, spared: None };
         if let Some(reason) = obstacle {
-            // These checks are cheap, so each review repeats them.
-            let record =
-                Conversion { phase: ConversionPhase::Failed { reason: reason.clone(), again_at: 0 }, ..record };
+            // These checks are cheap, so the next attempt needs no delay.
+            let phase = ConversionPhase::Failed { reason: reason.clone(), again_at: 0 };
+            let record = Conversion { phase, spared: Some(volumes::interrupted_revisions(env, name)), ..record };
             attempt.is_clean = true;
             if earlier != Some(&record) {
                 write_conversion(env, id, Some(&record));
@@ -347,7 +398,7 @@ impl Work<'_> {
 
     /// Why this machine cannot create a volume of `size` bytes that counts as `charged` against the quota.
     fn obstacle(&self, env: &Env, agent: &Agent, size: u64, charged: u64) -> Option<String> {
-        let (me, namespace, ties) = (env.cx.me(), unqualify(&self.volume.name).0, &self.demand.ties);
+        let (me, namespace, ties) = (env.cx.me(), unqualify(&self.volume.name).0, &self.demand.mounting);
         let (here, growth) =
             (env.state.machine_name(&me), charged.saturating_sub(env.state.index().volumes.size(&me, &self.volume.id)));
         if let Some(reason) = env.state.lacks_copy_support(&me).filter(|_| self.is_to_block()) {
@@ -461,14 +512,24 @@ impl Work<'_> {
         volumes::write_volume(env, &Volume { id: record.to, made_at: old.made_at.saturating_sub(1), ..old.clone() });
         env.cx.hold(Action::Transfer { id: record.transfer, transfer: Transfer::Cancel });
         *attempt = Attempt::default();
+        agent.await_new_revisions(env, &self.demand.ties.tasks);
         if is_fresh {
-            agent.erase_volume(env, &old.id);
-            write_conversion(env, &old.id, Some(&Conversion { phase: ConversionPhase::Deleting, ..record.clone() }));
-            attempt.delete(env, record.transfer, old.id);
+            let transfer = delete_old_volume(env, agent, old, record.to);
+            attempt.delete(env, transfer, old.id);
             return self.log(env, &format!("is now {}", self.kind()));
         }
         volumes::write_volume(env, &Volume { given_up: true, ..old.clone() });
         write_conversion(env, &old.id, None);
+
+        // A block volume with one copy is no safer than the plain one.
+        if self.declared.options.copies > 1 {
+            let leftover = Leftover { mirror: record.to, scrub_since: env.cx.now().wall, deletes_at: None };
+            write_leftover(env, &old.id, Some(&leftover));
+            let kind = self.kind();
+            let text =
+                format!("is now {kind}; its old data is deleted {LEFTOVER_HOURS} hours after a scrub has verified it");
+            return self.log(env, &text);
+        }
         let cli = crate::model::namespace::cli_for(unqualify(&old.name).0);
         self.log(
             env,
@@ -476,19 +537,33 @@ impl Work<'_> {
         );
     }
 
+    /// Fails the next attempt if the last one's volume does not go away, because tasks cannot start while one is due.
+    fn limit_discard(&self, env: &mut Env, attempt: &mut Attempt, record: Conversion) {
+        if !volumes::is_conversion_due(env, &self.volume.name) {
+            return;
+        }
+        let now_ms = env.cx.now().ms;
+        if now_ms >= *attempt.discarding_ms.get_or_insert(now_ms) + DISCARD_MS {
+            let record = Conversion { goal: self.goal(), ..record };
+            self.fail(env, attempt, record, "the volume of the last attempt could not be deleted");
+        }
+    }
+
     fn fail(&self, env: &mut Env, attempt: &mut Attempt, record: Conversion, reason: &str) {
         let delay_ms = RETRY.delay_ms(record.failures);
-        let (record, again_at) =
-            (Conversion { failures: record.failures.saturating_add(1), ..record }, env.cx.now().wall + delay_ms);
+        let spared = volumes::interrupted_revisions(env, &self.volume.name);
+        let when = match spared.is_empty() {
+            true => format!("in {} min", delay_ms / 60_000),
+            false => "when all its tasks next restart".into(),
+        };
+
+        let record = Conversion { failures: record.failures.saturating_add(1), spared: Some(spared), ..record };
+        let again_at = env.cx.now().wall + delay_ms;
         abandon(env, &self.volume.id, attempt, record, reason, again_at);
-        let (reason, minutes) = (bounded_reason(reason), delay_ms / 60_000);
-        self.log(
-            env,
-            &format!(
-                "did not become {}: {reason}; it stays as it is, and the next attempt is in {minutes} min",
-                self.kind()
-            ),
-        );
+
+        let reason = bounded_reason(reason);
+        let kind = self.kind();
+        self.log(env, &format!("did not become {kind}: {reason}; it stays as it is, and the next attempt is {when}"));
     }
 }
 
@@ -503,6 +578,24 @@ fn has_replicas_down(env: &Env, users: &[&Claim]) -> bool {
         let mut others = slots.filter(|(slot, _)| **slot != task.slot && array::is_own(slot, replicas));
         others.any(|(_, entries)| !entries.iter().any(serves))
     })
+}
+
+/// Deletes the records of a plain volume that `successor` has replaced. The record that this writes has the files
+/// deleted, even after a restart. Returns the ID of that work.
+pub(super) fn delete_old_volume(env: &mut Env, agent: &mut Agent, old: &Volume, successor: VolumeId) -> MoveId {
+    agent.erase_volume(env, &old.id);
+    let record = Conversion {
+        name: old.name.clone(),
+        transfer: MoveId(env.cx.draw16()),
+        to: successor,
+        goal: (0, 0),
+        phase: ConversionPhase::Deleting,
+        failures: 0,
+        bytes: 0,
+        spared: None,
+    };
+    write_conversion(env, &old.id, Some(&record));
+    record.transfer
 }
 
 /// Ends an attempt, so that tasks start on the old volume again.

@@ -11,8 +11,9 @@
 //! - `switchover`: the primary's decision to hand over.
 //! - `conversion`: turns a plain volume into a block volume, or back.
 //! - `users`: stops the tasks of a volume for those two.
+//! - `leftovers`: deletes the plain volume that a mirror has replaced.
 //! - `standby`: obtains the images of the tasks that may fail over to this machine.
-//! - `requests`: promotions, scrubs, and the check of a deploy's sizes.
+//! - `requests`: new volumes, promotions, scrubs, and the check of a deploy's sizes.
 //!
 //! # Invariants
 //!
@@ -25,6 +26,7 @@
 mod conversion;
 mod failover;
 mod layout;
+mod leftovers;
 mod members;
 mod own;
 mod reports;
@@ -49,7 +51,8 @@ use crate::model::copies::{CopyOrder, CopyReport};
 use crate::model::namespace::unqualify;
 use crate::model::options::DeclaredVolume;
 use crate::model::volume_move::bounded_reason;
-pub(super) use requests::{check_sizes, promote, scrub};
+pub(crate) use leftovers::{Blocker, deletion_blocker};
+pub(super) use requests::{check_sizes, make_block, promote, scrub};
 pub(crate) use requests::{is_newly_promoted, plan_promotion};
 
 /// The interval of reviews while nothing changes, in ms.
@@ -74,6 +77,8 @@ pub(crate) struct Copies {
     demands: BTreeMap<String, Arc<Demand>>,
     /// By the ID of the old volume.
     attempts: BTreeMap<VolumeId, conversion::Attempt>,
+    /// The plain volumes whose deletion nothing blocks, each with the monotonic start of that state, in ms.
+    unblocked_leftovers: BTreeMap<VolumeId, u64>,
     standby: standby::Jobs,
     review: Review,
 }
@@ -82,6 +87,8 @@ pub(crate) struct Copies {
 #[derive(Debug)]
 struct Demand {
     ties: Ties,
+    /// The part of the ties that mounts the volume.
+    mounting: Ties,
     declared: Option<DeclaredVolume>,
 }
 
@@ -137,7 +144,7 @@ impl Copies {
             self.own.entry(*id).or_default();
         }
         self.declaring = env.state.documents().keys().filter(|app| declares_copies(env, app)).cloned().collect();
-        if !self.is_idle() || copies.conversions(me).next().is_some() {
+        if !self.is_idle() || copies.conversions(me).next().is_some() || copies.leftovers(me).next().is_some() {
             self.review.by(0);
             self.tick(env, agent);
         }
@@ -220,6 +227,7 @@ impl Copies {
         for id in self.own.keys().copied().collect::<Vec<_>>() {
             self.review_copy(env, agent, id, &mut standby);
         }
+        self.review_leftovers(env, agent);
         self.review_conversions(env, agent);
         self.standby.follow(env, agent, &standby);
         self.send_orders(env, agent);
@@ -228,14 +236,18 @@ impl Copies {
         self.related = blocks.flat_map(|block| block.copies().map(|(peer, _)| peer)).collect();
         let names: BTreeSet<&String> = index.of(&me).map(|volume| &volume.name).collect();
         self.demands.retain(|name, _| names.contains(name));
-        if !self.own.is_empty() || !self.attempts.is_empty() {
+        if !self.own.is_empty() || !self.attempts.is_empty() || index.copies.leftovers(me).next().is_some() {
             self.review.by(now + IDLE_MS);
         }
     }
 
     /// What the apps want of the volume with this stored name.
     fn demand(&mut self, env: &Env, name: &str) -> Arc<Demand> {
-        let find = || Arc::new(Demand { ties: volumes::ties_of(env, name), declared: env.state.declared_volume(name) });
+        let find = || {
+            let ties = volumes::ties_of(env, name);
+            let mounting = volumes::mounting_ties(env, name, &ties);
+            Arc::new(Demand { ties, mounting, declared: env.state.declared_volume(name) })
+        };
         self.demands.entry(name.into()).or_insert_with(find).clone()
     }
 }

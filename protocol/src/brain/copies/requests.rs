@@ -1,20 +1,23 @@
-//! Users' requests about block volumes: promotions, scrubs, and the check of a deploy's sizes.
+//! Users' requests about block volumes: new ones, promotions, scrubs, and the check of a deploy's sizes.
 
 use crate::action::Action;
 use crate::base::ids::{AppId, PeerId, TaskId, VolumeId};
+use crate::brain::agent::Agent;
 use crate::brain::env::Env;
-use crate::brain::rules::CopyGroup;
+use crate::brain::rules::{self, CopyGroup};
 use crate::brain::volumes;
 use crate::effect::{Reply, RequestError};
 use crate::ledger::index::copies::BlockVolume;
 use crate::membership::State;
 use crate::model::access::Scope;
-use crate::model::copy_records::{CopyRecord, Promotion};
+use crate::model::copy_records::{CopyRecord, Layout, Promotion};
 use crate::model::format::amount;
 use crate::model::namespace::{qualify, unqualify};
+use crate::model::options::{BLOCK_SIZES, VolumeOptions};
 use crate::model::resources::DISK_BYTES;
 use crate::model::{AppSpec, Volume};
 use crate::steward::array;
+use crate::wire::PROTOCOL_POOL;
 
 /// How long after a promotion another one that names no machine counts as its repetition, in ms.
 const REPETITION_MS: u64 = 600_000;
@@ -136,6 +139,29 @@ pub(in crate::brain) fn scrub(env: &mut Env, request: u64, scope: &Scope, name: 
             env.cx.reply_when_durable(request, Reply::Done);
         }
         Err(refusal) => env.cx.emit(Action::Reply { request, reply: Err(refusal) }),
+    }
+}
+
+/// Makes a block volume of the volume that this step has created under this stored name. If this machine cannot store
+/// it, the volume stays plain, and its conversion tells the user why.
+pub(in crate::brain) fn make_block(env: &mut Env, agent: &mut Agent, stored: &str, size: u64) {
+    let me = env.cx.me();
+    let Some(id) = volumes::holder(env, stored).map(|(_, volume)| volume.id) else { return };
+
+    // The other copies follow the deploy, because only its services tell which machines suit them.
+    let layout = Layout::first(&VolumeOptions::default(), size);
+
+    env.accounts_tick();
+    let is_supported = env.check_protocol(PROTOCOL_POOL, "a block volume").is_ok()
+        && env.state.lacks_copy_support(&me).is_none()
+        && env.changed_hardware().is_none();
+    let fits = BLOCK_SIZES.contains(&layout.size)
+        && !agent.is_disk_full()
+        && layout.size <= agent.unreserved_disk(env)
+        && rules::volume_hold(env, unqualify(stored).0, layout.bytes(), 0).is_none();
+    if is_supported && fits {
+        agent.set_volume_size(env, id, layout.size);
+        volumes::write_copy(env, &id, &CopyRecord::first(me, layout));
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::action::Action;
 use crate::brain::edits::Purpose;
 use crate::brain::requests::{self, Origin};
-use crate::brain::{Brain, cluster, copies, resources, steward};
+use crate::brain::{Brain, cluster, copies, resources, steward, volumes};
 use crate::effect::Reply;
 use crate::event::{ClientRequest, Request};
 use crate::ledger::index::Image;
@@ -34,6 +34,15 @@ impl Brain {
             ClientRequest::VolumeBackup { name, event } => resources::note_backup(env, id, &name, event),
             ClientRequest::PromoteCopy { scope, name, accept_data_loss } => {
                 copies::promote(env, id, &scope, &name, accept_data_loss)
+            }
+            ClientRequest::MakeBlockVolume { scope, name, size } => {
+                let stored = qualify(&scope.namespace, &name);
+                let is_new = volumes::holder(env, &stored).is_none() && !env.state.is_awaited(&stored);
+                let request = Box::new(Request::VolumeMake { name });
+                self.requested(id, &scope, Request::Scoped { scope: scope.clone(), request });
+                if is_new {
+                    copies::make_block(&mut self.env, &mut self.agent, &stored, size);
+                }
             }
             ClientRequest::ScrubVolume { scope, name } => copies::scrub(env, id, &scope, &name),
 

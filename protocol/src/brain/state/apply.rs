@@ -127,6 +127,7 @@ impl State {
             Kind::ANONYMOUS_VOLUME => self.read_anonymous_volume(cx, owner, id, bytes.is_some()),
             Kind::COPY => self.read_copy(cx, owner, id, bytes),
             Kind::NO_COPIES => self.read_copy_support(cx, owner, bytes),
+            Kind::LEFTOVER => self.read_leftover(cx, owner, id, bytes),
             Kind::CONVERSION => self.read_conversion(cx, owner, id, bytes),
             Kind::VOLUME_MOVE => self.read_move(cx, owner, id, bytes),
             Kind::ARRIVAL => self.read_arrival(cx, owner, id, bytes),

@@ -11,7 +11,7 @@ use crate::ledger::index::awaited::AwaitedVolume;
 use crate::ledger::index::copies::BlockVolume;
 use crate::model::Volume;
 use crate::model::backup_record::BackupRecord;
-use crate::model::copy_records::{Conversion, CopyRecord};
+use crate::model::copy_records::{Conversion, CopyRecord, Leftover};
 use crate::model::namespace::stored_fault;
 use crate::model::snapshots::SnapshotRecord;
 use crate::model::volume::{Released, SIZE_BYTES_MAX, whole_name_fault};
@@ -161,6 +161,20 @@ impl State {
         let after = checked(cx, owner, value, Conversion::is_valid)?;
         let before = self.index.volumes.copies.set_conversion(owner, id, after.clone());
         Some(Applied::Conversion { name: after.or(before)?.name })
+    }
+
+    /// Only its owner's reviews and views read this record, so no component follows it.
+    pub(super) fn read_leftover(
+        &mut self,
+        cx: &mut Context,
+        owner: PeerId,
+        id: &str,
+        value: Option<&[u8]>,
+    ) -> Option<Applied> {
+        let id = VolumeId::from_hex(id).or_else(|| unreadable(cx, owner))?;
+        let leftover = checked(cx, owner, value, |leftover: &Leftover| leftover.mirror != id)?;
+        self.index.volumes.copies.set_leftover(owner, id, leftover);
+        None
     }
 
     pub(super) fn read_move(

@@ -1,6 +1,6 @@
 //! Reads and writes the records of block volumes, for the component `copies` and for those that place their tasks.
 
-use super::holder;
+use super::{holder, is_conversion_due};
 use crate::base::codec::encode;
 use crate::base::ids::{PeerId, TaskId, VolumeId};
 use crate::base::injected_bug::CopyBug;
@@ -9,7 +9,7 @@ use crate::brain::env::Env;
 use crate::ledger::index::copies::BlockVolume;
 use crate::ledger::record::Kind;
 use crate::membership::State;
-use crate::model::copy_records::{Conversion, CopyRecord, Layout};
+use crate::model::copy_records::{CopyRecord, Layout};
 use crate::model::namespace::unqualify;
 use crate::model::volume::Named;
 use crate::model::{Claim, ServiceSpec, Volume, VolumeOptions};
@@ -19,18 +19,6 @@ use crate::wire::market::DeclineReason;
 pub(crate) fn block_named<'a>(env: &'a Env, name: &str) -> Option<(&'a Volume, &'a BlockVolume)> {
     let (_, volume) = holder(env, name)?;
     Some((volume, env.state.index().volumes.copies.get(&volume.id)?))
-}
-
-/// The latest conversion of the current volume with this stored name. It may have failed.
-pub(crate) fn conversion_of<'a>(env: &'a Env, name: &str) -> Option<&'a Conversion> {
-    let (machine, volume) = holder(env, name)?;
-    env.state.index().volumes.copies.conversion(&machine, &volume.id)
-}
-
-/// Whether this machine is converting one of the volumes with these stored names.
-pub(in crate::brain) fn is_converting(env: &Env, volumes: &[(String, bool)]) -> bool {
-    let is_here = |name: &str| holder(env, name).is_some_and(|(machine, _)| machine == env.cx.me());
-    volumes.iter().any(|(name, _)| is_here(name) && conversion_of(env, name).is_some_and(Conversion::is_running))
 }
 
 /// A live machine other than the primary whose copy of a block volume has every flushed write.
@@ -75,7 +63,7 @@ pub(in crate::brain) fn new_blocks(
 pub(super) fn not_ready(env: &Env, name: &str) -> Option<DeclineReason> {
     let block = block_named(env, name).map(|(_, block)| block).filter(|block| !block.is_serving());
     let state = match block.and_then(|block| block.copy(&env.cx.me())) {
-        _ if conversion_of(env, name).is_some_and(Conversion::is_running) => "is being converted",
+        _ if is_conversion_due(env, name) => "is being converted",
         _ if block.is_none() || env.cx.has_copy_bug(CopyBug::StartUnmounted) => return None,
         Some(CopyRecord { switches_to: Some(_), .. }) => "is switching over to another machine",
         _ => "is not mounted",

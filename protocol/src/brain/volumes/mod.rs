@@ -5,6 +5,7 @@
 //! during a partition, immutable facts decide the winner, and no data is deleted.
 //!
 //! - `blocks`: the records of block volumes, and what they mean for tasks.
+//! - `conversions`: when a volume changes between plain and block, and which tasks stop for that.
 //! - `ties`: the tasks and volumes that must share a machine.
 //! - `transit`: the records of moves, and what they mean for tasks.
 //! - `presence`: missing volumes, and the machines that keep anonymous ones.
@@ -14,6 +15,7 @@
 //! - `renaming`: the volumes that are named after their machine.
 
 mod blocks;
+mod conversions;
 mod local_data;
 mod presence;
 mod renaming;
@@ -37,8 +39,10 @@ use crate::model::resources::DISK_BYTES;
 use crate::model::volume::Named;
 use crate::model::{Claim, Resources, ServiceSpec, Volume, pool};
 use crate::wire::market::DeclineReason;
-pub(crate) use blocks::{block_named, conversion_of, declared_blocks, survivor_of};
-pub(super) use blocks::{is_converting, is_fenced, is_mounted_here, new_blocks, own_copy, write_copy};
+pub(crate) use blocks::{block_named, declared_blocks, survivor_of};
+pub(super) use blocks::{is_fenced, is_mounted_here, new_blocks, own_copy, write_copy};
+pub(crate) use conversions::conversion_of;
+pub(super) use conversions::{can_convert, interrupted_revisions, is_conversion_due, is_converting, mounting_ties};
 pub(crate) use local_data::{last_started, local_data_holders, local_data_on};
 pub(super) use local_data::{marks_host_data, note_left_data};
 pub(crate) use presence::{anonymous_holders, is_missing};

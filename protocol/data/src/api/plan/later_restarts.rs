@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use super::{Plan, TaskAction, is_everywhere, numbered};
 use crate::api::findings::app_volumes;
 use crate::api::listed;
+use crate::model::copy_records::LEFTOVER_HOURS;
+use crate::model::volume::Named;
 use crate::model::{AppSpec, ServiceSpec};
 
 impl Plan {
@@ -41,6 +43,14 @@ impl Plan {
                 self.notes.push(format!(
                     "the tasks of {} restart later, when the data of volume {name} has been copied for its conversion",
                     listed(restarted)
+                ));
+            }
+            if matches!(volume.named, Named::Shared { .. }) {
+                self.notes.push(format!("the conversion of volume {name} also restarts other apps that mount it"));
+            }
+            if volume.options.copies > 1 {
+                self.notes.push(format!(
+                    "the plain data of volume {name} is deleted {LEFTOVER_HOURS} hours after its mirror has been verified"
                 ));
             }
         }
@@ -133,7 +143,7 @@ fn sizing_note(name: &str, old: &ServiceSpec, new: &ServiceSpec) -> Option<Strin
 mod tests {
     use super::super::plan;
     use super::*;
-    use crate::model::volume::{Named, VolumeMount};
+    use crate::model::volume::VolumeMount;
     use crate::model::{Restart, VolumeOptions};
 
     /// A database whose volume has `copies`, and a service that uses its network.
@@ -166,11 +176,12 @@ mod tests {
 
     #[test]
     fn a_conversion_restarts_the_users_of_the_volume_and_their_guests() {
-        for (before, after, restarts) in [(0, 1, 1), (2, 0, 1), (1, 2, 0), (0, 0, 0)] {
+        for (before, after, restarts) in [(0, 1, 1), (0, 2, 1), (2, 0, 1), (1, 2, 0), (0, 0, 0)] {
             let found = plan("shop", Some(&app(before)), &app(after));
             let counts: Vec<u32> = found.services.iter().map(|one| one.restarts).collect();
             assert_eq!(counts, [restarts; 2], "from {before} to {after}");
             assert_eq!(found.notes.iter().any(|note| note.contains("restart later")), restarts > 0);
+            assert_eq!(found.notes.iter().any(|note| note.contains("is deleted")), (before, after) == (0, 2));
         }
     }
 

@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::ids::{PeerId, VolumeId};
-use crate::model::copy_records::{Conversion, CopyRecord, Layout};
+use crate::model::copy_records::{Conversion, CopyRecord, Layout, Leftover};
 use crate::model::register::Register;
 
-/// The `copy`, `conversion` and `no copies` records.
+/// The `copy`, `conversion`, `leftover` and `no copies` records.
 #[derive(Clone, Debug, Default)]
 pub struct Copies {
     volumes: BTreeMap<VolumeId, BlockVolume>,
     /// By machine and old volume.
     conversions: BTreeMap<(PeerId, VolumeId), Conversion>,
+    /// By machine and plain volume.
+    leftovers: BTreeMap<(PeerId, VolumeId), Leftover>,
     /// The machines that cannot store a copy, each with the reason.
     unsupported: BTreeMap<PeerId, String>,
 }
@@ -123,6 +125,26 @@ impl Copies {
             Some(conversion) => self.conversions.insert((owner, id), conversion),
             None => self.conversions.remove(&(owner, id)),
         }
+    }
+
+    /// Indexes a `leftover` record, or removes it if `leftover` is `None`.
+    pub fn set_leftover(&mut self, owner: PeerId, id: VolumeId, leftover: Option<Leftover>) {
+        match leftover {
+            Some(leftover) => self.leftovers.insert((owner, id), leftover),
+            None => self.leftovers.remove(&(owner, id)),
+        };
+    }
+
+    /// The `leftover` record of a plain volume, with its machine.
+    pub fn leftover(&self, id: &VolumeId) -> Option<(PeerId, &Leftover)> {
+        let (key, leftover) = self.leftovers.iter().find(|((_, plain), _)| plain == id)?;
+        Some((key.0, leftover))
+    }
+
+    /// The plain volumes that one machine will delete, each with its ID.
+    pub fn leftovers(&self, machine: PeerId) -> impl Iterator<Item = (VolumeId, &Leftover)> {
+        let keys = (machine, VolumeId([0; 16]))..=(machine, VolumeId([0xff; 16]));
+        self.leftovers.range(keys).map(|((_, id), leftover)| (*id, leftover))
     }
 
     /// Indexes a `no copies` record, or removes it if `reason` is `None`.
