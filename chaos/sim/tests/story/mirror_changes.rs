@@ -59,6 +59,11 @@ fn reach(cluster: &mut TestCluster, id: MoveId, state: MoveState) {
     cluster.run(5_000);
 }
 
+fn restart(cluster: &mut TestCluster, round: u8) {
+    let change = ChangeId([200 + round; 16]);
+    cluster.ask(Request::Renew { change, author: "ada".into(), app: "shop".into(), service: None });
+}
+
 fn outsider(cluster: &TestCluster) -> usize {
     (0..cluster.world.machines.len()).find(|machine| !in_sync(cluster, DATA).contains(machine)).unwrap()
 }
@@ -226,7 +231,7 @@ fn replicas_are_converted_one_at_a_time() {
 }
 
 #[test]
-fn a_failed_conversion_keeps_the_tasks_and_is_repeated_later() {
+fn a_failed_conversion_keeps_the_tasks_and_is_repeated_at_their_next_restart() {
     let mut cluster = cluster(8, 3);
     cluster.deploy("shop", vec![("db", db(&[("data", 0)]))]);
     cluster.wait("the task runs", 10_000, |cluster| cluster.running("shop") == 1);
@@ -241,15 +246,24 @@ fn a_failed_conversion_keeps_the_tasks_and_is_repeated_later() {
     assert_eq!((is_block(&cluster, DATA), cluster.world.counts.commits), (false, commits));
 
     cluster.world.tell(machine, Input::CopySupport(Ok(())));
+    cluster.run(100_000);
+    assert_eq!((is_block(&cluster, DATA), cluster.world.counts.containers), (false, 1));
+    let remarks = cluster.view(machine).remarks().concat();
+    assert!(remarks.contains("the next attempt is when all its tasks next restart"), "{remarks}");
+
+    restart(&mut cluster, 1);
     cluster.wait("the new volume exists", 5_000, |cluster| !cluster.view(machine).copy_reports().is_empty());
     cluster.run(50);
     let (new, ..) = cluster.view(machine).copy_reports()[0];
     cluster.world.alter_copy(machine, new, |report| report.fault = Some(Fault::DiskFull));
-    cluster.run(50_000);
+    cluster.run(150_000);
     assert_eq!((is_block(&cluster, DATA), reserved(&cluster), cluster.world.copies_of(new)), (false, 0, vec![]));
-    assert_eq!((cluster.running("shop"), cluster.world.counts.containers), (1, 1));
+    assert_eq!((cluster.running("shop"), cluster.world.counts.containers), (1, 2));
+
+    restart(&mut cluster, 2);
     synced(&mut cluster, DATA, 2);
     runs_on(&mut cluster, machine, 5_000);
+    assert_eq!(cluster.world.counts.containers, 3);
 }
 
 #[test]
