@@ -89,6 +89,7 @@ mod namespaces;
 mod notify;
 mod openapi;
 mod pools;
+mod restore_holds;
 mod routes;
 mod routing;
 mod secrets;

@@ -49,6 +49,7 @@ pub async fn start(
     _: Options<NoOptions>,
     extract::Json(body): extract::Json<VolumeMoveBody>,
 ) -> Result<Response, Problem> {
+    crate::restore_holds::require_free_volume(&api, &name).await?;
     let at = find(&api, &name, None).await?;
     let to = api.read(move |view| body.to.map(|to| view.find_machine(&to, Eligible::Up)).transpose()).await??;
     let to = to.map(|(peer, _)| peer);

@@ -63,6 +63,7 @@ pub async fn restore(
     request: Request,
 ) -> Result<Response, Problem> {
     require_upgrade(&request)?;
+    crate::restore_holds::require_free_volume(&api, &name).await?;
     let permit = api.follower()?;
     let plan = catching_up(&api, identity, || plan(&api, name.clone(), machine.clone())).await?;
     let remote: Box<dyn Duplex> = if plan.peer == api.me {

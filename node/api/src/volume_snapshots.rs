@@ -30,6 +30,7 @@ use super::http::extract::{NoOptions, Options, Segment, Segments};
 use super::http::forward::{Duplex, encode};
 use super::http::ndjson::{LINES_MAX, Lines, stream_of};
 use super::http::principal::Identity;
+use super::restore_holds::refuse_if;
 use super::tasks::sessions::{bridge, require_role, require_upgrade, session_with};
 use super::volume_restores::catching_up;
 use super::volumes::{find, reject_if_forwarded, send_bare, unreachable};
@@ -81,6 +82,10 @@ pub async fn delete(
 ) -> Result<Response, Problem> {
     let found = catching_up(&api, identity, || find_snapshot(&api, &id, Some(&name))).await?;
     let at = &found.at;
+
+    let held = found.clone();
+    refuse_if(&api, move |view| view.snapshot_hold(held.at.volume.id, &held.snapshot)).await?;
+
     if at.owner != api.me {
         require_remote(&api, identity, at).await?;
         let request = Request::delete(path_of(&found)).body(Body::empty());

@@ -12,7 +12,7 @@ use rialto_protocol::api::{Envelope, ErrorCode, VolumeBody, VolumeList, VolumeRo
 use rialto_protocol::base::ids::{PeerId, VolumeId};
 use rialto_protocol::effect::Reply;
 use rialto_protocol::event;
-use rialto_protocol::model::namespace::unqualify;
+use rialto_protocol::model::namespace::{qualify, unqualify};
 use rialto_protocol::view::explain::{NoVolume, VolumeAt};
 use rialto_protocol::view::{Eligible, View};
 use schemars::JsonSchema;
@@ -24,6 +24,7 @@ use super::http::error::Problem;
 use super::http::extract::{self, NoOptions, Options, Segment, switch};
 use super::http::forward::Duplex;
 use super::http::principal::Identity;
+use super::restore_holds::{refuse_if, require_free_volume};
 use super::tasks::sessions::{bridge, require_role, require_upgrade, session_with};
 
 /// The size is omitted if measuring takes longer than this.
@@ -122,6 +123,26 @@ pub async fn remove(
     Segment(name): Segment,
     Options(which): Options<VolumeOptions>,
 ) -> Result<Response, Problem> {
+    // The peer that forwards a removal has made this check, unless the removal is the restore's own.
+    if !matches!(identity, Identity::Peer(_)) {
+        let asked = name.clone();
+        let machine = which.machine.clone();
+        let hold = move |view: View<'_>| match removal_target(view, &asked, machine.as_deref()) {
+            Ok(at) => view.removal_hold(&at),
+            Err(_) => view.volume_hold(&qualify(view.current_namespace(), &asked)),
+        };
+        refuse_if(&api, hold).await?;
+    }
+    remove_anywhere(api, identity, name, which).await
+}
+
+/// Removes a volume of any machine, even if the restore of an app has it.
+async fn remove_anywhere(
+    api: Shared,
+    identity: Identity,
+    name: String,
+    which: VolumeOptions,
+) -> Result<Response, Problem> {
     let (asked, machine) = (name.clone(), which.machine.clone());
     let found = api.read(move |view| removal_target(view, &asked, machine.as_deref())).await?;
     let at = match (found, awaited(&api, &name).await?) {
@@ -166,8 +187,8 @@ pub async fn remove(
 
 /// Removes the volume with this ID on the caller's behalf, even if an app names it.
 pub(super) async fn remove_by_force(api: &Shared, id: &str) -> Result<(), Problem> {
-    let options = Options(VolumeOptions { machine: None, force: true });
-    let response = remove(api.clone(), Identity::Token, Segment(id.into()), options).await?;
+    let options = VolumeOptions { machine: None, force: true };
+    let response = remove_anywhere(api.clone(), Identity::Token, id.into(), options).await?;
     if response.status().is_success() { Ok(()) } else { Err(crate::http::forward::error_response(response).await) }
 }
 
@@ -178,6 +199,7 @@ pub async fn release(
     Segment(name): Segment,
     _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
+    require_free_volume(&api, &name).await?;
     if let Some(row) = awaited(&api, &name).await? {
         return end_wait(&api, identity, row).await;
     }
@@ -217,6 +239,9 @@ pub async fn copy(
     require_upgrade(&request)?;
     let permit = api.follower()?;
     let at = find(&api, &name, which.machine.as_deref()).await?;
+    if at.counts {
+        require_free_volume(&api, &name).await?;
+    }
     let remote = match at.owner == api.me {
         true => here(&api, &at).await?,
         false => {

@@ -167,6 +167,13 @@ pub struct ImageFollower {
 impl ImageFollower {
     /// `view` must look up names in the app's namespace.
     pub fn step(&mut self, view: View<'_>, me: PeerId, app: &str, now_ms: u64, lookup: Option<Lookup>) -> ImageAction {
+        // A restore refuses every deploy, and its stop says nothing about an image. A new lookup follows its end.
+        if view.app_hold(app).is_some() {
+            self.looked_up_ms = None;
+            self.intent = None;
+            return ImageAction::Wait(LOOK_MS);
+        }
+
         let spec = view.app_spec(app).unwrap_or_default();
         let intervals = spec.services.values().filter_map(|service| service.options().follow_image_ms);
         let Some(interval_ms) = intervals.min() else { return ImageAction::Wait(LOOK_MS) };

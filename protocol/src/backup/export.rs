@@ -14,6 +14,8 @@ use crate::ledger::index::awaited::AwaitedVolume;
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::State;
 use crate::model::backup_record::{self, BackupRecord};
+use crate::model::restore::Restore;
+use crate::model::setting::Topic;
 use crate::model::{Guard, Mode, OnLost, Outcome, Range, ServiceSpec};
 use crate::steward::{array, cron, slot};
 use crate::view::View;
@@ -39,13 +41,16 @@ impl View<'_> {
         let (index, me) = (self.brain.index(), self.brain.me());
         let own = index.machines.get(&me).and_then(|own| own.network);
         let network = own.or_else(|| index.others(me).find_map(|(_, machine)| machine.network));
+        // A recovered cluster gets its volumes from their backups, so the progress of an app's restore would be false.
+        let is_restore = |key: &str| key.split_once('/').is_some_and(|(topic, _)| topic == Restore::NAME);
+        let settings = index.settings_below("").filter(|(key, _)| !is_restore(key));
         LedgerBackup {
             task_range: network.map(|network| network.range).filter(|range| *range != Range::DEFAULT),
             apps,
             volumes,
             floating: self.floating_addresses(),
             pools: pools.map(|pool| pool.spec.clone()).collect(),
-            settings: self.brain.index().settings_below("").map(|(key, entry)| (key.into(), entry.clone())).collect(),
+            settings: settings.map(|(key, entry)| (key.into(), entry.clone())).collect(),
             protocol,
             namespaces,
             schedule,

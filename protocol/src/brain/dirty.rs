@@ -112,6 +112,12 @@ impl Dirty {
                     self.mark_users_of(state, name);
                 }
             }
+            Applied::Restore { app, .. } => {
+                self.mark_volumes();
+                if let Some(app) = app {
+                    self.mark_app(app.clone());
+                }
+            }
             Applied::ClusterBackup => self.machines_changed = true,
             Applied::RouteSettings => self.machines_changed = true,
             Applied::Certificates => self.machines_changed = true,

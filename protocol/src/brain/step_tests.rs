@@ -1,5 +1,6 @@
 //! Tests a brain through [`Brain::step`] alone, as a driver uses it. That also tests the released conversions.
 
+mod restore_hold_tests;
 mod system_task_tests;
 
 use super::*;

@@ -68,6 +68,7 @@ impl View<'_> {
             }
         }
         all.extend(self.conflict_findings(reach));
+        all.extend(self.restore_findings(reach));
         all.extend(self.disk_limit_findings(reach));
         all.extend(self.snapshot_findings(reach));
         all.extend(self.certificate_findings(reach));

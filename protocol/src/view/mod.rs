@@ -70,6 +70,8 @@ mod rebalance;
 mod recoveries;
 mod replicas;
 mod restarts;
+mod restore_findings;
+mod restore_holds;
 mod restores;
 mod results;
 mod retirement;

@@ -152,8 +152,13 @@ impl View<'_> {
     }
 
     /// Judges an app as it was defined at the first look, and records nothing. `None` if the app or one of the services
-    /// does not exist.
+    /// does not exist. While a restore holds the app, the result is open, and the first look is the one after that.
     pub fn watch_definition(&self, app: &str, part: &Definition, watch: &mut ResultWatch) -> Option<ChangeResult> {
+        if let Some(result) = self.held_result(app) {
+            *watch = ResultWatch::default();
+            return Some(result);
+        }
+
         let (_, document) = self.living_of(Some(app)).next()?;
         if watch.request.is_none() {
             watch.request = Some(self.request_for(document, part)?);

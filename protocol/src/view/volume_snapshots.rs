@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::explain::{NoVolume, VolumeAt};
+use super::restore_holds::is_needed;
 use super::{Reach, View};
 use crate::api::findings::Finding;
 use crate::api::{SnapshotList, SnapshotRow, SnapshotSummary, VolumeRow};
@@ -49,6 +50,15 @@ pub struct SnapshotDuty {
     pub published: SnapshotRecord,
     /// All snapshots that the ledger lists, including those of a block volume.
     pub listed: Vec<Snapshot>,
+    /// While the restore of an app has the volume, the ID of the backup or the snapshot that it reads.
+    restored_from: Option<String>,
+}
+
+impl SnapshotDuty {
+    /// Whether the restore of an app needs a snapshot, so that neither its age nor a policy deletes it.
+    pub fn must_keep(&self, snapshot: &Snapshot) -> bool {
+        self.restored_from.as_ref().is_some_and(|source| is_needed(source, snapshot))
+    }
 }
 
 /// Describes a snapshot for the API.
@@ -94,7 +104,7 @@ impl View<'_> {
     }
 
     /// All snapshots of a volume, oldest first.
-    fn all_snapshots(&self, id: VolumeId) -> Vec<Snapshot> {
+    pub(super) fn all_snapshots(&self, id: VolumeId) -> Vec<Snapshot> {
         match self.primary_report(id) {
             Some(report) => report.snapshots.iter().filter_map(Snapshot::of_block).collect(),
             None => self.snapshot_record(id).map(|(_, record)| record.all()).unwrap_or_default(),
@@ -223,6 +233,7 @@ impl View<'_> {
         let is_moving =
             index.moves.of_source(me).any(|(_, record)| !record.phase.is_settled() && record.has(&volume.id));
         let obstacles = [
+            (self.part_in_restore(&volume.name).is_some(), "it is being restored with its app"),
             (index.missing.has(&me, &volume.id), "its data is missing"),
             (is_moving, "it is moving to another machine"),
             (!volumes::volume_counts(env, &me, volume), "it was released"),
@@ -248,6 +259,7 @@ impl View<'_> {
                 obstacle: self.snapshot_obstacle(volume),
                 published: index.snapshots.get(&(volume.id, me)).cloned().unwrap_or_default(),
                 listed: self.all_snapshots(volume.id),
+                restored_from: self.part_in_restore(&volume.name).map(|part| part.from.clone()),
             }
         };
         index.of(&me).map(duty).collect()

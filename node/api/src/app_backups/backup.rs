@@ -55,6 +55,7 @@ pub async fn start(api: Shared, Segment(app): Segment, _: Options<NoOptions>) ->
 }
 
 fn survey(view: View<'_>, app: &str) -> Result<Survey, Problem> {
+    view.data_hold(app).map_or(Ok(()), |reason| Err(conflict(reason)))?;
     let spec = present_app(view, app)?;
     let mut machines: BTreeMap<_, Vec<String>> = BTreeMap::new();
     let mut warnings = Vec::new();

@@ -47,6 +47,7 @@ pub async fn start(
     Json(mut body): Json<DrillBody>,
 ) -> Result<Response, Problem> {
     check_app_name(&app)?;
+    crate::restore_holds::require_free_data(&api, &app).await?;
     let asked = app.clone();
     let (spec, status) = api.read(move |view| (present_app(view, &asked), view.drill_status(&asked))).await?;
     let source = check_request(&spec?, &mut body)?;

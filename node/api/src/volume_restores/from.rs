@@ -46,6 +46,10 @@ pub async fn restore(
     _: Options<NoOptions>,
     Json(body): Json<RestoreBody>,
 ) -> Result<Response, Problem> {
+    // The restore of a whole app asks for the kept snapshot.
+    if !body.reports_kept {
+        crate::restore_holds::require_free_volume(&api, &name).await?;
+    }
     let there = match &body.from_namespace {
         Some(namespace) => {
             let caller = admit_to(&api.validity, &api.caller, namespace, Role::Deployer).await?;

@@ -134,7 +134,8 @@ impl Scheduler {
         let old = duty.policy.iter().flat_map(|policy| expired(policy, listed, now));
         let has_lapsed = |snapshot: &Snapshot| lapses_at(snapshot).is_some_and(|at| at <= now);
         let leftovers = listed.iter().filter(|snapshot| snapshots.is_leftover(snapshot) || has_lapsed(snapshot));
-        let doomed: Vec<String> = old.chain(leftovers).map(|snapshot| snapshot.id.clone()).collect();
+        let unneeded = old.chain(leftovers).filter(|snapshot| !duty.must_keep(snapshot));
+        let doomed: Vec<String> = unneeded.map(|snapshot| snapshot.id.clone()).collect();
         let delete_at = self.memories.get(&id).map_or(0, |memory| memory.delete_at).min(now + DELETE_AGAIN_MS);
         let delete_at = (!doomed.is_empty()).then_some(delete_at);
         let policy = duty.policy.as_ref().filter(|_| duty.obstacle.is_none());

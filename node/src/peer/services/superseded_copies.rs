@@ -51,6 +51,12 @@ async fn delete_if_lapsed(cx: &Context, copies: &Copies, copy: &SupersededCopy) 
     if !is_due || cx.watch(move |view| view.is_blocked_mirror(&volume)).await? {
         return Ok(false);
     }
+
+    let snapshot = copy.snapshot.clone();
+    if cx.watch(move |view| view.snapshot_hold(volume, &snapshot).is_some()).await? {
+        return Ok(false);
+    }
+
     let store = copies.superseded();
     let id = copy.snapshot.id.clone();
     let deleted = blocking(move || store.delete(volume, &id)).await?;

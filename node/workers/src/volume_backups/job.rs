@@ -225,7 +225,11 @@ async fn back_up(
     progress.send_replace(step("checking the repository", 0, 0));
     let now = scoped.read(|view| view.cluster_time()).await?;
     let mut verdict = upkeep::check(&restic, &saved, job.check, is_requested, now).await?;
-    if !is_requested && !job.keep.is_empty() && verdict.warning.is_none() {
+
+    // A restore that has begun meanwhile may read any of the old backups. The next scheduled one deletes them.
+    let stored = job.volume.name.clone();
+    let is_restoring = scoped.read(move |view| view.volume_hold(&stored).is_some()).await?;
+    if !is_requested && !is_restoring && !job.keep.is_empty() && verdict.warning.is_none() {
         verdict.warning =
             upkeep::prune(&restic, |backups| lineage.expired(backups, &job.keep, job.spares_predecessors, now)).await;
     }

@@ -37,6 +37,13 @@ pub async fn take_one(scoped: &Scoped, volume: &Volume, progress: &Progress) -> 
 pub async fn take(scoped: &Scoped, volumes: &[Volume], progress: &Progress) -> Result<Vec<Source>, Problem> {
     let unsupported = || Problem::new(ErrorCode::NotSupported, "this peer cannot take snapshots");
     let snapshots = scoped.snapshots.as_ref().ok_or_else(unsupported)?;
+
+    // A restore may have begun while the repository was opened.
+    let names: Vec<String> = volumes.iter().map(|volume| volume.name.clone()).collect();
+    if let Some(reason) = scoped.read(move |view| names.iter().find_map(|name| view.volume_hold(name))).await? {
+        return Err(Problem::new(ErrorCode::Conflict, reason));
+    }
+
     let mut empties = Vec::new();
     for volume in volumes {
         empties.push(empty_if_unused(scoped, snapshots, volume).await.map_err(failed)?);

@@ -53,6 +53,8 @@ pub struct Follower {
     due_ms: u64,
     failed_polls: u32,
     files: Files,
+    /// Whether a restore held the app at the last step.
+    is_held: bool,
     result: Watch,
 }
 
@@ -117,6 +119,7 @@ impl Follower {
             due_ms: 0,
             failed_polls: 0,
             files: Files::None,
+            is_held: false,
             result: Watch::default(),
         }
     }
@@ -165,6 +168,13 @@ impl Follower {
         if self.expected.is_none() {
             self.known_rollbacks = scene.changes.rollback_count();
         }
+
+        let hold = view.app_hold(&name);
+        if self.is_held && hold.is_none() {
+            self.poll_soon();
+        }
+        self.is_held = hold.is_some();
+
         let mut status = before.clone();
         match outcome.or_else(|| unreported(&scene, &status)) {
             Some(Outcome::Polled(result)) => self.polled(&scene, &mut status, result),
@@ -179,7 +189,11 @@ impl Follower {
             Some(Outcome::Deployed(Ok(warnings))) => {
                 self.applied(&scene, &mut status, Applied { warnings, ..Applied::default() });
             }
-            Some(Outcome::Deployed(Err(refusal))) => self.refused(&scene, &mut status, refusal),
+            Some(Outcome::Deployed(Err(refusal))) => {
+                self.refused(&scene, &mut status, hold.clone().map_or(refusal, Refusal::Overload));
+            }
+            // The rollback is repeated when the app is free.
+            Some(Outcome::Restored(Err(_))) if self.is_held => {}
             Some(Outcome::Restored(result)) => restored(&scene, &mut status, result),
             None if self.files == Files::Ready || scene.is_ahead_of(&status) => {}
             None if self.may_be_undone(&scene, &status) => {
@@ -188,6 +202,13 @@ impl Follower {
             }
             None => self.watch(&scene, &mut status),
         }
+
+        // A commit is neither built nor deployed while a restore holds the app. It stays pending, as in an overload.
+        if let Some(reason) = hold.filter(|_| self.files == Files::Ready) {
+            self.files = Files::None;
+            self.refused(&scene, &mut status, Refusal::Overload(reason));
+        }
+
         let action = if status != before || takes_over {
             status.turn = status.turn.saturating_add(1);
             Action::Report(Box::new(status.clone()))
@@ -210,7 +231,9 @@ impl Follower {
             return Action::Deploy { author: author(status.head.as_ref().map(|head| &head.commit)) };
         }
         let (is_ahead, phase) = (scene.is_ahead_of(status), status.release.as_ref().map(|release| release.phase));
-        if let Some(good) = status.good.as_ref().filter(|_| phase == Some(Phase::Restoring) && !is_ahead) {
+        if let Some(good) =
+            status.good.as_ref().filter(|_| phase == Some(Phase::Restoring) && !is_ahead && !self.is_held)
+        {
             return Action::Restore { author: author(good.commit.as_ref()), revision: good.revision.clone() };
         }
         if is_ahead && scene.changes.own_count() != self.polled_changes {
@@ -221,7 +244,8 @@ impl Follower {
             if self.is_preparing() || scene.spec.paused { scene.now_ms + scene.spec.interval_ms } else { self.due_ms };
         if scene.now_ms < due_ms {
             let rolling = status.release.as_ref().filter(|release| release.phase == Phase::Rolling);
-            let look_ms = rolling.map_or(u64::MAX, |release| {
+            let idle_ms = if self.is_held { SLOW_LOOK_MS } else { u64::MAX };
+            let look_ms = rolling.map_or(idle_ms, |release| {
                 if scene.view.cluster_time() < release.since + SLOW_AFTER_MS { LOOK_MS } else { SLOW_LOOK_MS }
             });
             return Action::Wait(look_ms.min(due_ms - scene.now_ms));

@@ -49,7 +49,7 @@ pub enum Refusal {
     Cluster(String),
     /// A registry lacks an image, which CI may still be building.
     MissingImage(String),
-    /// The peer refuses new work for now, which says nothing about the commit.
+    /// The peer refuses new work for now, or a restore holds the app, which says nothing about the commit.
     Overload(String),
 }
 

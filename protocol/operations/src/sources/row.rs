@@ -89,7 +89,7 @@ pub struct SourceRow {
     /// The first ten notes of that deploy's plan.
     #[serde(default)]
     pub notes: Vec<String>,
-    /// Why the latest commit waits: an image is missing, or the peer is overloaded.
+    /// Why the latest commit waits: an image is missing, the peer is overloaded, or the app is being restored.
     #[serde(default)]
     pub waiting: Option<String>,
     /// The app of the latest build. Its log has the builder's output.

@@ -91,7 +91,7 @@ pub(super) struct Head {
     pub stage: Stage,
     /// How many more refusals it takes until the commit is given up.
     pub tries_left: u32,
-    /// Since when the commit waits for an image or an overloaded peer, in ms since the Unix epoch, and the reason.
+    /// Since when the commit waits for an image, a busy peer or a restore, in ms since the Unix epoch, and the reason.
     #[serde(default)]
     pub waiting: Option<(u64, String)>,
 }

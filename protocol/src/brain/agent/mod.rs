@@ -243,6 +243,8 @@ impl Agent {
                 // Pending services may be entitled to this machine's free capacity now.
                 self.capacity_freed = true;
             }
+            // A steward that has learned of the end first may have been declined here.
+            Applied::Restore { .. } => self.capacity_freed = true,
             Applied::Shortage { owner, namespace, exists } => self.shortage_changed(env, *owner, namespace, *exists),
             Applied::VolumeSize { owner, before, size } if *owner == env.cx.me() => {
                 self.bidder.resize_volume(*before, *size);

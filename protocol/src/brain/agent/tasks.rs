@@ -269,6 +269,7 @@ impl Agent {
             // A task that held its lease may have run, and must not run again under the same lease.
             let has_volumes = |spec: &Arc<TaskSpec>| {
                 spec.volumes.values().all(|volume| is_confirmed && volumes::is_mounted_here(env, volume))
+                    && spec.volumes.keys().all(|name| env.state.app_holding_volume(name).is_none())
             };
             let may_start = mine.spec.as_ref().is_some_and(has_volumes);
             // A framework's task starts once, and a reboot leaves no trace of whether it did.

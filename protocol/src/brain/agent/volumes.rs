@@ -21,6 +21,7 @@ use crate::brain::env::Env;
 use crate::brain::volumes;
 use crate::ledger::record::Kind;
 use crate::market::bidder::LocalClaim;
+use crate::model::ClaimState;
 use crate::model::resources::DISK_BYTES;
 use crate::wire::StopReason;
 use crate::wire::market::{DeclineReason, Solicit};
@@ -83,6 +84,23 @@ impl Agent {
         let live = self.bidder().claims.values().filter(|mine| !mine.claim.state.has_ended());
         let uses = |spec: &crate::model::TaskSpec| spec.volumes.values().any(|used| used == id);
         live.filter(|mine| mine.spec.as_ref().is_some_and(|spec| uses(spec))).map(|mine| mine.claim.id).next()
+    }
+
+    /// Stops the tasks that were accepted before a restore took their volumes, and that do not run yet. They are placed
+    /// again after it.
+    pub(in crate::brain) fn stop_starts_on_held_volumes(&mut self, env: &mut Env) {
+        if env.state.index().unfinished_restores().next().is_none() {
+            return;
+        }
+
+        let is_held = |mine: &&LocalClaim| {
+            let mut names = mine.spec.iter().flat_map(|spec| spec.volumes.keys());
+            mine.claim.state <= ClaimState::Starting && names.any(|name| env.state.app_holding_volume(name).is_some())
+        };
+        let held: Vec<ClaimId> = self.bidder().claims.values().filter(is_held).map(|mine| mine.claim.id).collect();
+        for claim in held {
+            self.stop_claim_because(env, claim, StopReason::Unwanted, "its volume is being restored");
+        }
     }
 
     /// Stops the tasks that use a released volume, because their writes would never be read. They are then placed with

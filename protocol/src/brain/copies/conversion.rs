@@ -162,6 +162,8 @@ impl Copies {
         let declared = declared.filter(|declared| (declared.options.copies > 0) != is_block);
         let job = volume.as_ref().zip(demand.as_deref()).zip(declared);
         let job = job.map(|((volume, demand), declared)| Work { volume, demand, declared });
+        // The new volume would lack the snapshots with which a restore goes back.
+        let job = job.filter(|job| env.state.index().restore_with_volume(&job.volume.name).is_none());
         match record {
             None => job.into_iter().for_each(|job| job.begin(env, agent, attempt, None)),
             Some(record) if record.phase == ConversionPhase::Deleting => {

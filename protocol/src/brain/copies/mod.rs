@@ -175,6 +175,7 @@ impl Copies {
             Applied::Volume { .. }
             | Applied::Conversion { .. }
             | Applied::AwaitedVolume { .. }
+            | Applied::Restore { .. }
             | Applied::VolumeMove { .. }
             | Applied::Departure { .. } => {
                 self.review.by(0);

@@ -50,6 +50,7 @@ pub(in crate::brain) fn volumes_tick(env: &mut Env, agent: &mut Agent) {
         volumes::write_volume(env, &Volume { given_up: true, ..volume });
     }
     agent.stop_released_volume_users(env);
+    agent.stop_starts_on_held_volumes(env);
     for id in env.state.index().volumes.settled(&me) {
         env.write_and_apply(Kind::RELEASE, &id.hex(), None, Urgency::Ordinary);
     }

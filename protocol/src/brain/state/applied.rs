@@ -1,5 +1,6 @@
 //! The typed change that applying one record makes to the state.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::base::ids::{AppId, MoveId, PeerId, TokenId, VolumeId};
@@ -134,6 +135,11 @@ pub(in crate::brain) enum Applied {
     Floating,
     /// A setting or a report of a feature outside the brain.
     Setting,
+    /// A restore has begun or ceased to hold its app, or its volumes, which have these stored names.
+    Restore {
+        app: Option<AppId>,
+        volumes: BTreeSet<String>,
+    },
     /// A machine pool, or its controller's report.
     Pool,
     /// Whether a restored cluster awaits the data of a volume.

@@ -17,6 +17,7 @@
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.
 //! - `machine_pools`: applies the records of machine pools.
+//! - `app_restores`: tells what the restores of whole apps hold.
 //! - `restore`: loads the stored records at startup.
 //! - `sleep`: applies the records that say which services sleep.
 //! - `summaries`: applies the summaries of services' use, and derives recommendations.
@@ -29,6 +30,7 @@
 //! - `machines`: applies the records that describe, admit and remove machines.
 
 mod ageing;
+mod app_restores;
 mod applied;
 mod apply;
 mod certificates;

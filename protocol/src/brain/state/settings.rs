@@ -21,9 +21,7 @@ impl State {
         let entry = checked(cx, owner, value, Entry::is_valid)?;
         let all = if key.kind == Kind::SETTING { &mut self.index.settings } else { &mut self.index.reports };
         Arc::make_mut(all).apply(owner, &key.id, entry);
-        if key.kind == Kind::SETTING {
-            self.index.merge_restore(&key.id);
-        }
-        Some(Applied::Setting)
+        let restore = if key.kind == Kind::SETTING { self.read_restore(&key.id) } else { None };
+        restore.or(Some(Applied::Setting))
     }
 }

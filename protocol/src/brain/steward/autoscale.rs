@@ -128,7 +128,8 @@ impl Steward {
         autoscaler.reports.retain(|_, (_, at_ms)| now <= *at_ms + FRESH_MS);
         autoscaler.concurrency.retain(|_, (_, at_ms)| now <= *at_ms + env.wait_for_all_ms(SAMPLE_FRESH_MS, 12));
         let replicas = autoscaler.stabilizer.decide(now, &policy, size, recommended);
-        if replicas == size {
+        // A new size could win the merge against the stop that a restore writes on another peer.
+        if replicas == size || env.state.restore_holding(&app.namespace, &app.name).is_some() {
             return;
         }
         let detail = format!("from {size} to {replicas} ({load})");

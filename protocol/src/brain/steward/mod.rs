@@ -498,6 +498,7 @@ impl Steward {
                 volume.into_iter().for_each(|(_, volume)| self.retry_with_volume(env, &volume.name));
             }
             Applied::Conversion { name } => self.retry_with_volume(env, name),
+            Applied::Restore { volumes, .. } => volumes.iter().for_each(|name| self.retry_with_volume(env, name)),
             // Other apps may be waiting for this volume.
             Applied::Volume { is_shared: true } => {
                 std::mem::take(&mut self.awaiting_volume).into_keys().for_each(|app| env.dirty.mark_app(app));

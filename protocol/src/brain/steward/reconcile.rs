@@ -144,6 +144,10 @@ impl Steward {
     /// Rolls a service back if its plan says so. Otherwise advances its replacements, which amends the plan.
     fn revert_or_replace(&mut self, env: &mut Env, app: &AppId, spec: &AppSpec, name: &str, plan: &mut Plan) {
         if let Some(revision) = plan.revert {
+            // A rollback could give the service replicas. The end of the hold has the app reconciled again.
+            if env.state.restore_holding(&app.namespace, &app.name).is_some() {
+                return plan.missing.clear();
+            }
             self.revert(env, app, name, revision);
 
             // The missing slots are placed in the next pass, with the reverted spec.

@@ -32,7 +32,7 @@ impl Steward {
             spec.container.mounts.names(app).map(|(name, _)| name).collect::<Vec<String>>()
         };
         let Some(wanted) = spec.services.get(service) else { return };
-        if names(app, wanted).iter().any(|name| env.state.is_awaited(name)) {
+        if env.state.awaits_restore(app) || names(app, wanted).iter().any(|name| env.state.is_awaited(name)) {
             return missing.clear();
         }
         if let Some(recheck) = names(app, wanted).iter().filter_map(|name| transit_recheck(env, name)).max() {
@@ -76,8 +76,11 @@ impl Steward {
     }
 }
 
-/// When to check a volume again, or `None` if it is not in transit.
+/// When to check a volume again, or `None` if it is neither in transit nor held by a restore.
 pub(super) fn transit_recheck(env: &Env, name: &str) -> Option<Recheck> {
+    if env.state.app_holding_volume(name).is_some() {
+        return Some(Recheck::OnChange);
+    }
     volumes::transit_of(env, name)?;
 
     // Once the source has deleted the volume, the wait can end with any record of the destination.

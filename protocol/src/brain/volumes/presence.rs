@@ -28,8 +28,8 @@ pub(in crate::brain) fn set_missing(env: &mut Env, id: &VolumeId, is_missing: bo
     }
 }
 
-/// Like [`astray`] for this machine, which also starts no task whose data is missing or not ready. Stewards ignore
-/// that, because they would stop the global tasks that still have the data open.
+/// Like [`astray`] for this machine, which also starts no task whose data is missing, not ready or being restored.
+/// Stewards ignore that, because they would stop the global tasks that still have the data open.
 pub(in crate::brain) fn unavailable(env: &Env, volumes: &[(String, bool)]) -> Option<DeclineReason> {
     let missing = || {
         let (name, _) = volumes.iter().find(|(name, _)| is_missing(env, name))?;
@@ -37,7 +37,12 @@ pub(in crate::brain) fn unavailable(env: &Env, volumes: &[(String, bool)]) -> Op
         Some(DeclineReason::Volume { volume: format!("{} on the disk", unqualify(name).1), on: None })
     };
     let waiting = || volumes.iter().find_map(|(name, _)| not_ready(env, name));
-    astray(env, &env.cx.me(), volumes.iter().cloned()).or_else(missing).or_else(waiting)
+    let held = || {
+        let (name, _) = volumes.iter().find(|(name, _)| env.state.app_holding_volume(name).is_some())?;
+        let on = format!("{}, where it is being restored", env.state.machine_name(&env.cx.me()));
+        Some(DeclineReason::Volume { volume: unqualify(name).1.into(), on: Some(on) })
+    };
+    astray(env, &env.cx.me(), volumes.iter().cloned()).or_else(held).or_else(missing).or_else(waiting)
 }
 
 /// The machines that keep anonymous volumes of a slot.

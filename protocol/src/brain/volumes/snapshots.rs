@@ -43,9 +43,14 @@ pub(in crate::brain) fn forget_snapshots(env: &mut Env, id: VolumeId) {
     note_volume(env, &name, &format!("had {snapshots} on this machine, now deleted with its data there"));
 }
 
-/// Why a move from this machine may not delete its volumes here. Only the snapshots from requests must stay.
+/// Why a move from this machine may not delete its volumes here. The snapshots from requests must stay, and so must
+/// all that the restore of an app reads or keeps.
 pub(in crate::brain) fn snapshots_in_the_way(env: &Env, record: &VolumeMove) -> Option<String> {
     record.volumes.iter().find_map(|volume| {
+        if let Some((_, app, _)) = env.state.index().restore_with_volume(&volume.name) {
+            return Some(format!("volume {} is being restored with {app}", unqualify(&volume.name).1));
+        }
+
         let snapshots = &env.state.index().volumes.snapshots.get(&(volume.id, env.cx.me()))?.snapshots;
         let id = &snapshots.iter().find(|snapshot| snapshot.origin == Origin::Request)?.id;
         let (namespace, name) = unqualify(&volume.name);

@@ -75,7 +75,13 @@ impl View<'_> {
 
     /// The reason why a task waits for one of these volumes. Each is a stored name and whether it must already exist.
     pub(crate) fn waits_for_any(&self, app: &AppId, volumes: impl Iterator<Item = (String, bool)>) -> Option<String> {
+        if let Some(reason) = self.waits_for_restore(app) {
+            return Some(reason);
+        }
         for (stored, is_external) in volumes {
+            if self.brain.state().app_holding_volume(&stored).is_some() {
+                return self.volume_hold(&stored);
+            }
             let (name, cli) = (unqualify(&stored).1, cli_for(&app.namespace));
             if let Some(reason) = self.in_namespace(&app.namespace).awaited_reason(name) {
                 return Some(reason);
