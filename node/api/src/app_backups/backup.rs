@@ -79,6 +79,7 @@ async fn wait_for_turn(api: &Shared, app: &str, audience: &Audience) -> Turn {
 }
 
 fn survey(view: View<'_>, app: &str) -> Result<Survey, Problem> {
+    view.data_hold(app).map_or(Ok(()), |reason| Err(conflict(reason)))?;
     let spec = present_app(view, app)?;
     let mut machines: BTreeMap<_, Vec<String>> = BTreeMap::new();
     let mut warnings = Vec::new();

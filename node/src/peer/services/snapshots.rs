@@ -137,7 +137,8 @@ impl Scheduler {
         let lapse_time = |snapshot: &Snapshot| lapses_at(snapshot).map(|at| at.max(earliest_lapse));
         let has_lapsed = |snapshot: &Snapshot| lapse_time(snapshot).is_some_and(|at| at <= now);
         let leftovers = listed.iter().filter(|snapshot| snapshots.is_leftover(snapshot) || has_lapsed(snapshot));
-        let doomed: Vec<String> = old.chain(leftovers).map(|snapshot| snapshot.id.clone()).collect();
+        let unneeded = old.chain(leftovers).filter(|snapshot| !duty.must_keep(snapshot));
+        let doomed: Vec<String> = unneeded.map(|snapshot| snapshot.id.clone()).collect();
         let delete_at = self.memories.get(&id).map_or(0, |memory| memory.delete_at).min(now + DELETE_AGAIN_MS);
         let delete_at = (!doomed.is_empty()).then_some(delete_at);
         let policy = duty.policy.as_ref().filter(|_| duty.obstacle.is_none());

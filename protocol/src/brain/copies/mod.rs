@@ -182,6 +182,7 @@ impl Copies {
             Applied::Volume { .. }
             | Applied::Conversion { .. }
             | Applied::AwaitedVolume { .. }
+            | Applied::Restore { .. }
             | Applied::VolumeMove { .. }
             | Applied::Departure { .. } => {
                 self.review.by(0);
