@@ -1,8 +1,8 @@
 //! The invariants that look at the copies' disks, and the recovery that ends every run.
 
 use rialto_node_mirror::Content;
-use rialto_node_mirror::store::{BLOCK, Error, File, Store};
-use rialto_protocol::model::copies::Role;
+use rialto_node_mirror::store::{BLOCK, Disk, Error, File, Store};
+use rialto_protocol::model::copies::{self, Role};
 
 use crate::disk::SimDisk;
 use crate::history::{self, Image, Rank};
@@ -101,6 +101,36 @@ impl World {
                     self.history.may_hide_flips = may_hide;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// The space of a copy's image, if the copy is full and no stream or task changes it.
+    pub(crate) fn full_image_bytes(&self, machine: usize) -> Option<u64> {
+        let report = self.report(machine);
+        if report.fault != Some(copies::Fault::DiskFull) || report.role != Role::Waiting {
+            return None;
+        }
+        self.machines[machine].disk.usage(File::Image).ok()
+    }
+
+    /// A full copy whose image has shrunk lacks data of its older state. It must say so, also after a crash halfway.
+    pub(crate) fn check_freed(&mut self, machine: usize, bytes_before: u64) -> Verdict {
+        let failed = |error| format!("machine {machine} after freeing blocks: {error}");
+        let disk = self.machines[machine].disk.fork();
+        disk.revive();
+        if disk.usage(File::Image).map_err(failed)? >= bytes_before {
+            return Ok(());
+        }
+
+        self.counts.frees += 1;
+        disk.power_loss(self.counts.inputs);
+        let store = Store::open(disk, self.store_bug()).map_err(failed)?;
+        if Content::of(&store).map_err(failed)? == Content::Consistent {
+            return Err(format!("machine {machine} has freed blocks, but counts as consistent"));
+        }
+        if self.in_sync().contains(&machine) && self.report(machine).is_formatted {
+            return Err(format!("machine {machine} has freed blocks while it is in sync"));
         }
         Ok(())
     }

@@ -139,10 +139,14 @@ impl World {
     pub(crate) fn input(&mut self, machine: usize, input: Input) -> Verdict {
         self.limit_disk(machine);
         let (now, mut outputs) = (self.clock(machine), Vec::new());
+        let full_image = self.full_image_bytes(machine);
         let Some(process) = &mut self.machines[machine].process else { return Ok(()) };
         process.front.is_killed |= matches!(input, Input::Killed);
         process.mirror.handle(now, input, &mut outputs);
         self.counts.inputs += 1;
+        if let Some(before) = full_image {
+            self.check_freed(machine, before)?;
+        }
         if self.notice_crash(machine) {
             return Ok(());
         }

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use rialto_node_mirror::store::{BLOCK, Error};
 use rialto_node_mirror::{Failure, Input, Reply, Request, Step};
+use rialto_protocol::model::copies;
 
 use crate::history::{self, Image, Rank};
 use crate::world::ProcessEvent;
@@ -16,6 +17,7 @@ pub(crate) const FORMATTED: u64 = u64::MAX;
 const WAIT_MS_MAX: u64 = 65_000;
 const IN_FLIGHT_MAX: usize = 6;
 const SNAPSHOTS_MAX: usize = 3;
+const TRIM_BLOCKS: usize = 3;
 
 #[derive(Default)]
 pub(crate) struct Front {
@@ -119,6 +121,13 @@ impl World {
         let busy = (self.now / 7_000 * 5 + self.draw(0..4)) as usize;
         let first = if self.chance(2) { self.draw(0..1 << 16) as usize } else { busy } % (size - 1) + 1;
         let blocks = first..size.min(first + self.draw(1..4) as usize);
+
+        // A user deletes large files to give a full copy room.
+        let is_full = |other: &usize| self.report(*other).fault == Some(copies::Fault::DiskFull);
+        if self.brain.members.iter().any(is_full) && self.chance(3) {
+            return self.trim(machine, size);
+        }
+
         match self.draw(0..200) {
             0..90 => self.write(machine, blocks, false),
             90..110 => self.write(machine, blocks, true),
@@ -140,6 +149,18 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Discards the end of the volume. The copy would split one long discard, and other requests could overtake its rest.
+    fn trim(&mut self, machine: usize, size: usize) -> Verdict {
+        let first = self.draw(1..size as u64) as usize;
+        for start in (first..size).step_by(TRIM_BLOCKS) {
+            // A discard can end the process or the mount.
+            if self.usable_blocks(machine).is_some() {
+                self.write(machine, start..size.min(start + TRIM_BLOCKS), true)?;
+            }
+        }
+        Ok(())
     }
 
     /// Writes or discards blocks of a mounted volume.

@@ -37,6 +37,8 @@ pub struct Counts {
     pub swaps: u64,
     pub snapshots: u64,
     pub kills_of_tasks: u64,
+    /// How often a full copy has freed blocks that the primary had discarded.
+    pub frees: u64,
     /// The bytes that copies have sent each other.
     pub bytes_sent: u64,
 }

@@ -88,7 +88,7 @@ impl<D: Disk> Mirror<D> {
     }
 
     /// The primary's status announces a removal from the set before any write that has not waited for this copy.
-    fn is_in_sync(&self) -> bool {
+    pub(crate) fn is_in_sync(&self) -> bool {
         self.saved.register.as_ref().is_some_and(|known| known.in_sync.contains(&self.me))
     }
 

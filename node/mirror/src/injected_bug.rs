@@ -70,4 +70,10 @@ pub enum InjectedBug {
     OvertakeFlushes,
     /// A full copy keeps the snapshots that the primary has deleted.
     KeepDeletedSnapshots,
+    /// The copies speak only the first version of the messages, so a full one does not learn of discards.
+    SpeakVersion1,
+    /// A full copy that has freed blocks counts as one with older data.
+    OfferFreed,
+    /// A full copy gives up its older data for less space than a resync needs.
+    FreeInVain,
 }

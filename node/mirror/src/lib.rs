@@ -16,6 +16,7 @@ mod checkpoints;
 mod flushes;
 mod follower;
 mod front;
+mod holes;
 mod injected_bug;
 #[cfg(debug_assertions)]
 mod invariants;

@@ -12,7 +12,7 @@ use rialto_data::base::time::wait_ms;
 use crate::message::{Command, Frame, Message, Status, VERSION};
 use crate::resync::Stream;
 use crate::store::{self, Disk, Error};
-use crate::{LinkId, Mirror, Output};
+use crate::{InjectedBug, LinkId, Mirror, Output};
 
 const HEARTBEAT_MS: u64 = 500;
 /// A copy is reachable for this long after its last message.
@@ -38,6 +38,8 @@ pub(crate) struct Links {
 pub(crate) struct Link {
     pub id: LinkId,
     pub heard_at: u64,
+    /// The newest version of the messages that the other copy speaks, or 0 before its greeting.
+    pub version: u32,
     /// The other copy's last status.
     pub status: Option<Status>,
     /// On the primary, the stream to the other copy.
@@ -63,10 +65,20 @@ impl<D: Disk> Mirror<D> {
             return self.out.push(Output::Close(id));
         }
         self.close(peer);
-        let link =
-            Link { id, heard_at: self.now, status: None, stream: None, backlog: 0, sent: 0, received: 0, reported: 0 };
+        let link = Link {
+            id,
+            heard_at: self.now,
+            version: 0,
+            status: None,
+            stream: None,
+            backlog: 0,
+            sent: 0,
+            received: 0,
+            reported: 0,
+        };
         self.links.open.insert(peer, link);
-        self.send(peer, &Message::Hello { oldest: 1, newest: VERSION, layout: self.store.layout() });
+        let newest = if self.has_bug(InjectedBug::SpeakVersion1) { 1 } else { VERSION };
+        self.send(peer, &Message::Hello { oldest: 1, newest, layout: self.store.layout() });
         self.send(peer, &Message::Status(self.status()));
     }
 
@@ -96,7 +108,8 @@ impl<D: Disk> Mirror<D> {
     fn on_message(&mut self, peer: PeerId, message: Message, payload: &Bytes) -> store::Result<()> {
         let Some(link) = self.links.open.get_mut(&peer) else { return Ok(()) };
         match message {
-            Message::Hello { oldest, layout, .. } => {
+            Message::Hello { oldest, newest, layout } => {
+                link.version = newest;
                 let own = self.store.layout();
                 self.links.has_met_stranger =
                     oldest > VERSION || (layout.chunk, layout.region) != (own.chunk, own.region);
@@ -117,6 +130,11 @@ impl<D: Disk> Mirror<D> {
             Message::Answer(answer) => self.on_answer(peer, answer),
             Message::Fetch(chunk) => self.on_fetch(peer, chunk),
             Message::Fetched(patch) => self.on_fetched(peer, &patch),
+            Message::FindHoles { offset } => self.on_find_holes(peer, offset),
+            Message::Holes { offset, blocks } => {
+                let id = link.id;
+                self.on_holes(id, offset, &blocks)
+            }
         }
     }
 
@@ -186,9 +204,13 @@ impl<D: Disk> Mirror<D> {
         }
     }
 
+    /// Whether another copy says that its disk is full, has stalled or has failed.
+    pub(crate) fn sees_fault(&self) -> bool {
+        self.links.open.values().any(|link| link.status.as_ref().is_some_and(|other| other.has_fault))
+    }
+
     fn status(&self) -> Status {
         let is_leading = self.primary.is_some() && self.saved.is_whole;
-        let sees_fault = self.links.open.values().any(|link| link.status.as_ref().is_some_and(|other| other.has_fault));
         let ids = || self.store.snapshots().iter().map(|snapshot| snapshot.id).collect();
         Status {
             id: self.saved.id,
@@ -200,7 +222,7 @@ impl<D: Disk> Mirror<D> {
             has_fault: self.trouble.is_some(),
             can_follow: self.can_follow(),
             has_marks: !self.store.marked().is_clear(),
-            snapshots: (is_leading && sees_fault).then(ids),
+            snapshots: (is_leading && self.sees_fault()).then(ids),
         }
     }
 

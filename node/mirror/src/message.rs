@@ -15,7 +15,9 @@ use crate::IO_BYTES_MAX;
 use crate::store::{FixedBitSet, Layout, Patch, SnapshotInfo, Summary};
 
 /// The newest version of the messages that this build speaks.
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 2;
+/// The first version with [`Message::FindHoles`].
+pub(crate) const VERSION_HOLES: u32 = 2;
 /// The maximum length of a frame's head. The longest holds a chunk with its versions in all snapshots.
 const HEAD_BYTES_MAX: usize = 32 << 20;
 /// The memory that a queued frame needs besides its content, in bytes.
@@ -80,6 +82,15 @@ pub(crate) enum Message {
     /// Asks for a chunk, to repair it.
     Fetch(u64),
     Fetched(Patch),
+    /// From a full copy to the primary. It asks which blocks from byte `offset` on hold zeros.
+    FindHoles {
+        offset: u64,
+    },
+    /// The answer. The set has a bit for each block from `offset` on.
+    Holes {
+        offset: u64,
+        blocks: Regions,
+    },
 }
 
 /// What a copy tells all the others about itself.
@@ -164,7 +175,7 @@ pub(crate) enum Answer {
     Checkpointed(u64),
 }
 
-/// A set of regions. Region `n` is bit `n % 8` of byte `n / 8`.
+/// A set of regions, or of blocks. Number `n` is bit `n % 8` of byte `n / 8`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Regions(#[serde(with = "serde_bytes")] Vec<u8>);
 
@@ -246,6 +257,13 @@ mod tests {
         let mut expected = vec![hello, Message::Status(status), Message::Handled(4), Message::Fetch(5)];
         expected.extend(commands.map(Message::Stream).into_iter().chain(answers.map(Message::Answer)));
         assert_eq!(messages, expected);
+    }
+
+    #[test]
+    fn the_messages_of_version_2_keep_their_encoding() {
+        assert_eq!(frame(b"\xa1\x6afind_holes\xa1\x66offset\x00").decode(), Some(Message::FindHoles { offset: 0 }));
+        let holes = Message::Holes { offset: 0, blocks: Regions::of(&[0, 2].into_iter().collect()) };
+        assert_eq!(frame(b"\xa1\x65holes\xa2\x66offset\x00\x66blocks\x41\x05").decode(), Some(holes));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use crate::checkpoints::Checkpoints;
 use crate::flushes::Flushes;
 use crate::follower::Following;
 use crate::front::Front;
+use crate::holes::HoleSearch;
 use crate::links::Links;
 use crate::register::RegisterClient;
 use crate::repair::Repairs;
@@ -52,6 +53,7 @@ pub struct Mirror<D> {
     pub(crate) flushes: Flushes,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) repairs: Repairs,
+    pub(crate) holes: HoleSearch,
     pub(crate) front: Front,
     pub(crate) reported: Reported,
     /// Whether the current input needs [`Mirror::decide`]. Reads, writes and flushes usually do not.
@@ -154,6 +156,7 @@ impl<D: Disk> Mirror<D> {
             flushes: Flushes::default(),
             checkpoints: Checkpoints::default(),
             repairs: Repairs::default(),
+            holes: HoleSearch::default(),
             front: Front::default(),
             reported: Reported::default(),
             must_decide: false,
@@ -226,7 +229,15 @@ impl<D: Disk> Mirror<D> {
     fn decide(&mut self) {
         self.drop_dead_links();
         self.watch_flushes();
-        let tasks = [Self::find_room, Self::lead, Self::run_checkpoints, Self::repair, Self::scrub, Self::tidy];
+        let tasks = [
+            Self::find_room,
+            Self::search_holes,
+            Self::lead,
+            Self::run_checkpoints,
+            Self::repair,
+            Self::scrub,
+            Self::tidy,
+        ];
         for task in tasks {
             if !self.has_failed() {
                 let result = task(self);

@@ -50,6 +50,16 @@ fn a_seed_is_deterministic() {
     assert_ne!(counts(7), counts(14));
 }
 
+#[test]
+fn full_copies_free_blocks_under_random_faults() {
+    let faults = [FullDisk, FullDisk, Crash, ResetLinks, LostReplies];
+    let frees = |seed| match run(Settings::of_seed(seed, None), Some(&faults)) {
+        Ok(counts) => counts.frees,
+        Err(violation) => panic!("seed {seed}: {violation}"),
+    };
+    assert!((1..=12).map(frees).sum::<u64>() > 0);
+}
+
 /// The stories catch the other bugs, which need a rare order of events.
 #[test]
 fn random_faults_expose_injected_bugs() {

@@ -529,6 +529,82 @@ fn deleting_snapshots_gives_a_full_secondary_room() {
     }
 }
 
+/// A volume with data in blocks 1 to 30, whose copy on machine 1 has left it with a full disk. With `has_snapshot`,
+/// blocks 1 to 15 are older than a snapshot.
+fn with_full_secondary(has_snapshot: bool, bug: Option<InjectedBug>) -> Verdict<World> {
+    let mut settings = Settings::new(1, 2, bug);
+    settings.blocks = 40;
+    let mut world = started(settings)?;
+    world.write(0, 1..16, false)?;
+    if has_snapshot {
+        world.snapshot(0)?;
+    }
+    world.write(0, 16..31, false)?;
+    commit(&mut world, 0, 30)?;
+    world.until(MINUTE, "the marks to clear", |world| world.marks(0) + world.marks(1) == 0)?;
+
+    world.inject(FullDisk, 1, 3 * MINUTE);
+    commit(&mut world, 0, 32)?;
+    assert_eq!((&world.report(1).fault, world.in_sync()), (&Some(copies::Fault::DiskFull), vec![0]));
+    Ok(world)
+}
+
+#[test]
+fn discards_give_a_full_secondary_room() {
+    for has_snapshot in [false, true] {
+        // No chunk is discarded as a whole.
+        let story = |bug| {
+            let mut world = with_full_secondary(has_snapshot, bug)?;
+            (16..31).step_by(2).try_for_each(|block| world.write(0, block..block + 1, true))?;
+            world.until(MINUTE, "the recovery", World::is_healthy)?;
+            world.finish()
+        };
+        catches(SpeakVersion1, "the recovery", story);
+        catches(OfferFreed, "counts as consistent", story);
+    }
+}
+
+#[test]
+fn a_full_secondary_keeps_its_older_data_unless_it_gains_enough_room() {
+    // Either the discard is short, or the snapshot still needs its blocks.
+    for (has_snapshot, end) in [(false, 4), (true, 18)] {
+        catches(FreeInVain, "older data", |bug| {
+            let mut world = with_full_secondary(has_snapshot, bug)?;
+            world.write(0, 2..end, true)?;
+            world.run(MINUTE)?;
+            if !world.report(1).is_formatted {
+                return Err("the copy has lost its older data".into());
+            }
+            world.finish()
+        });
+    }
+}
+
+#[test]
+fn a_secondary_that_has_freed_blocks_cannot_be_promoted_and_gets_their_new_data() -> Verdict {
+    let mut world = with_full_secondary(false, None)?;
+    world.inject(GreedyNeighbour, 1, MINUTE);
+    world.write(0, 2..31, true)?;
+    world.until(20_000, "the freeing", |world| world.report(1).is_inconsistent)?;
+    world.write(0, 2..31, false)?;
+    commit(&mut world, 0, 2)?;
+
+    world.inject(PowerLoss, 0, 20_000);
+    promote(&mut world, 1, true);
+    world.run(8_000)?;
+    assert!(is_blocked_by(&world, 1, "inconsistent"));
+    world.finish()
+}
+
+#[test]
+fn a_full_copy_of_the_first_version_waits_for_room() -> Verdict {
+    let mut world = with_full_secondary(false, Some(SpeakVersion1))?;
+    world.write(0, 2..31, true)?;
+    world.run(MINUTE)?;
+    assert!(world.report(1).is_formatted);
+    world.finish()
+}
+
 #[test]
 fn a_full_primary_fails_over_by_itself() {
     catches(StayWhenFull, "the failover", |bug| {

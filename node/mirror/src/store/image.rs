@@ -119,7 +119,8 @@ impl<D: Disk> Image<D> {
         }
     }
 
-    fn sums(&self, offset: u64, length: u64) -> Result<Vec<u32>> {
+    /// The stored checksums of a range.
+    pub fn sums(&self, offset: u64, length: u64) -> Result<Vec<u32>> {
         let mut bytes = vec![0; sum_offset(length) as usize];
         self.disk.read(File::Checksums, sum_offset(offset), &mut bytes)?;
         Ok(blocks::decode_sums(&bytes))

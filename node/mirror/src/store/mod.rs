@@ -9,6 +9,7 @@
 mod bitmap;
 mod blocks;
 mod disk;
+mod holes;
 mod image;
 mod metadata;
 mod resync;
@@ -253,11 +254,11 @@ impl<D: Disk> Store<D> {
 
     /// Returns whether a full disk has room again: for the reserve, which it then allocates, and for a quarter more.
     pub fn restore_reserve(&mut self) -> Result<bool> {
-        let (disk, reserve) = (self.disk(), self.layout().reserve);
-        if disk.free_space()? < reserve.saturating_sub(disk.usage(File::Reserve)?) + reserve / 4 {
+        if self.missing_room()? > 0 {
             return Ok(false);
         }
-        match disk.allocate(File::Reserve, reserve) {
+        let disk = self.disk();
+        match disk.allocate(File::Reserve, self.layout().reserve) {
             Ok(()) => disk.sync(File::Reserve).map(|()| true),
             Err(Error::Full) => disk.set_length(File::Reserve, 0).map(|()| false),
             Err(error) => Err(error),

@@ -28,6 +28,12 @@ impl<D: Disk> Store<D> {
         Ok(false)
     }
 
+    /// Whether a change of the chunk must first save it for the newest snapshot.
+    pub(super) fn is_shared_with_snapshot(&self, chunk: u64) -> Result<bool> {
+        let top = self.top_layers();
+        Ok(!top.is_empty() && !self.is_saved(top, chunk)?)
+    }
+
     /// Durably saves the chunks that the newest snapshot still shares with the image. One sync covers data and entries,
     /// because [`Self::finish_saves`] can copy the data again.
     pub(super) fn save_chunks(&self, chunks: Range<u64>) -> Result<()> {
