@@ -37,6 +37,9 @@ pub(crate) enum Request {
     /// Waits until the volume is mounted. A cgroup is that of a starting task.
     Attach {
         cgroup: Option<String>,
+        /// The size in the daemon's last order, which this request can overtake.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        size: Option<u64>,
     },
     Snapshot {
         label: String,
@@ -148,7 +151,7 @@ mod tests {
     fn the_messages_of_version_1_keep_their_meaning() {
         let requests = [
             (json!({"watch": {"version": 1}}), Request::Watch { version: 1 }),
-            (json!({"attach": {"cgroup": "a/b"}}), Request::Attach { cgroup: Some("a/b".into()) }),
+            (json!({"attach": {"cgroup": "a/b"}}), Request::Attach { cgroup: Some("a/b".into()), size: None }),
             (json!({"snapshot": {"label": "x"}}), Request::Snapshot { label: "x".into() }),
             (json!({"delete_snapshot": {"id": 2}}), Request::DeleteSnapshot { id: 2 }),
             (json!({"mount_snapshot": {"id": 2}}), Request::MountSnapshot { id: 2 }),

@@ -203,9 +203,15 @@ impl Copies {
         copy.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "this machine has no copy of the volume"))
     }
 
+    fn ordered_size(&self, volume: VolumeId) -> Option<u64> {
+        let table = lock(&self.0.table);
+        let order = table.entries.get(&volume)?.orders.borrow();
+        order.as_ref().map(|order| order.size)
+    }
+
     /// Prepares the start of a task, and returns once the volume is mounted. Call it before the shim starts, and before
     /// anything reads `volumes/ID`. It fails after 60 s. It replaces outdated secondaries, and an outdated primary that no
-    /// task uses.
+    /// task uses. It waits up to 15 s for a growth of the volume.
     ///
     /// The copy kills the processes in `cgroup` (as in `Plan::cgroup`) when it is fenced or must remount. It forgets the
     /// cgroup by itself once that is gone.
@@ -226,7 +232,7 @@ impl Copies {
             if cgroup.is_some() && copy.replace().await {
                 sessions.wait_for(|session| session.number > number).await.map_err(io::Error::other)?;
             }
-            let request = Request::Attach { cgroup: cgroup.map(str::to_owned) };
+            let request = Request::Attach { cgroup: cgroup.map(str::to_owned), size: self.ordered_size(volume) };
             Connection::open(&copy.layout, &request).await?.response().await?;
             copy.show(copy.layout.mount_point()).await
         };

@@ -19,14 +19,17 @@ use crate::membership::State;
 use crate::model::Volume;
 use crate::model::copies::{CopyReport, Fault, Room};
 use crate::model::copy_records::ConversionPhase;
-use crate::model::format::count;
+use crate::model::format::{amount, count};
 use crate::model::namespace::{cli_for, unqualify};
+use crate::model::resources::DISK_BYTES;
 use crate::model::snapshots::{Origin, REPLACED_HOURS, Snapshot};
 
 /// The maximum number of machines for which a message says why they get no copy.
 const OBSTACLES_MAX: usize = 3;
 /// The use of a file system's space or inodes from which it is a problem, in percent.
 const FULL_PERCENT: u8 = 90;
+/// The state of a copy whose disk is full.
+const COPY_DISK_FULL: &str = "disk full";
 
 impl View<'_> {
     /// The state of the volume with this ID and stored name. `None` unless it is a block volume that is in use.
@@ -93,7 +96,7 @@ impl View<'_> {
             _ if self.is_copy_down(machine) => "down",
             #[deny(clippy::wildcard_enum_match_arm)]
             Some(fault) => match fault {
-                Fault::DiskFull => "disk full",
+                Fault::DiskFull => COPY_DISK_FULL,
                 Fault::Missing => "missing",
                 Fault::Failed(_) => "failed",
                 _ => unreachable!(),
@@ -265,6 +268,7 @@ impl View<'_> {
         let Some(text) = status.problems.first().filter(|_| status.state != MIRROR_HEALTHY) else { return Vec::new() };
         let mut degraded = self.of_volume(Finding::VOLUME_DEGRADED, stored, text.clone());
         degraded.cause = self.lost_machine(block.copies().map(|(machine, _)| machine));
+        degraded.cure = full_disk_cure(status);
         match status.state.as_str() {
             MIRROR_BLOCKED => {
                 let mut blocked = degraded.clone();
@@ -295,6 +299,19 @@ impl View<'_> {
     }
 }
 
+/// What to do if full disks keep copies out of the mirror. `None` if a machine is down too, which has the usual cure.
+fn full_disk_cure(status: &MirrorStatus) -> Option<String> {
+    let full = status.copies.iter().filter(|copy| copy.state == COPY_DISK_FULL);
+    let machines = listed(full.map(|copy| copy.machine.clone()));
+    if machines.is_empty() || status.copies.iter().any(|copy| copy.state == "down") {
+        return None;
+    }
+
+    // Deleting a file is a write too.
+    let other_way = if status.state == MIRROR_BLOCKED { "" } else { ", or delete files in the volume" };
+    Some(format!("free disk space on {machines}{other_way}"))
+}
+
 /// Describes a copy that is not in sync.
 fn copy_problem(row: &CopyRow, report: &CopyReport) -> String {
     let machine = &row.machine;
@@ -320,7 +337,18 @@ fn minor_problems(stored: &str, block: &BlockVolume, status: &MirrorStatus) -> V
     let (name, cli) = (unqualify(stored).1, cli_for(unqualify(stored).0));
     let mut problems = Vec::from_iter(block.layout().hold.clone().map(|hold| (Finding::VOLUME_FAULT, hold)));
     if let Some(record) = block.copy(&block.primary()) {
-        let remedy = if block.layout().grows { "delete files" } else { "delete files, or raise its `size`" };
+        let regrow = format!("stop all its tasks with `{cli} stop`, and then run `{cli} start`");
+        let remedy = match (record.report.awaits_growth, block.layout().grows) {
+            (true, _) => regrow.as_str(),
+            (false, true) => "delete files",
+            (false, false) => "delete files, or raise its `size`",
+        };
+        if record.report.awaits_growth {
+            // A volume that doubles by itself is filling up, and no user is watching a deploy.
+            let kind = if block.layout().grows { Finding::VOLUME_FULL } else { Finding::VOLUME_FAULT };
+            let size = amount(DISK_BYTES, record.report.size);
+            problems.push((kind, format!("has not grown to {size}, as its machine cannot grow it in use; {regrow}")));
+        }
         let Room { bytes_percent, inodes_percent, .. } = record.report.room;
         if bytes_percent >= FULL_PERCENT {
             problems.push((Finding::VOLUME_FULL, format!("uses {bytes_percent}% of its space; {remedy}")));

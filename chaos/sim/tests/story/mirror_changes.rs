@@ -138,6 +138,27 @@ fn a_volume_without_inodes_doubles_once_and_a_full_one_is_a_problem() {
 }
 
 #[test]
+fn a_growth_that_needs_a_stop_and_a_full_copy_come_with_advice() {
+    let mut cluster = mirrored(cluster(3, 2), sized(2, 4));
+    let (id, primary, other) = (id_of(&cluster, DATA), holder(&cluster, DATA), secondary(&cluster, DATA));
+    let remarks = |cluster: &mut TestCluster| {
+        cluster.run(5_000);
+        cluster.view(cluster.at).remarks().concat()
+    };
+
+    cluster.world.alter_copy(primary, id, |report| (report.awaits_growth, report.room.bytes_percent) = (true, 95));
+    let said = remarks(&mut cluster);
+    assert!(said.contains("has not grown to") && said.contains("95% of its space; stop all its tasks"), "{said}");
+
+    cluster.world.alter_copy(primary, id, |report| report.awaits_growth = false);
+    cluster.world.alter_copy(other, id, |report| report.fault = Some(Fault::DiskFull));
+    let said = remarks(&mut cluster);
+    assert!(!said.contains("has not grown"), "{said}");
+    assert!(said.contains(&format!("free disk space on m{other}, or delete files in the volume")), "{said}");
+    assert_eq!(cluster.world.counts.containers, 1);
+}
+
+#[test]
 fn a_release_is_refused_beside_a_copy_that_came_with_a_disk() {
     for is_restored in [true, false] {
         let mut cluster = cluster(12, 3);

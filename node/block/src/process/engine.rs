@@ -153,6 +153,10 @@ impl Engine {
         look(lock(&self.state).mirror.store())
     }
 
+    pub fn wants_trim(&self) -> bool {
+        lock(&self.state).mirror.wants_trim()
+    }
+
     pub fn is_sync_always(&self) -> bool {
         lock(&self.state).order.sync_always
     }

@@ -6,6 +6,8 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use rialto_data::model::copies::{CopyReport, Fault};
+use rialto_node_mirror::store::BLOCK;
 use rialto_node_mirror::{Input, Reply, Request, Step};
 use rialto_primitives::Backoff;
 use tracing::{info, warn};
@@ -13,6 +15,7 @@ use tracing::{info, warn};
 use super::Driver;
 use super::device::{Image, Snapshot};
 use super::engine::{Queue, State};
+use super::growth::Growth;
 use super::revert::{self, Revert};
 use crate::frontend::{self, Mounted, Options};
 use crate::layout::Layout;
@@ -23,6 +26,8 @@ const CHECK_PERIOD: Duration = Duration::from_millis(500);
 const TRIM_PERIOD: Duration = Duration::from_secs(24 * 3600);
 /// The first trim comes sooner, so that a machine that restarts daily has one too.
 const FIRST_TRIM: Duration = Duration::from_secs(3600);
+/// The time between trims while another copy may be waiting for the space of deleted files.
+const URGENT_TRIM_PERIOD: Duration = Duration::from_secs(10);
 /// The searches for SQLite's files begin at the first period, and double up to the second.
 const SEARCH_PERIODS: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(3600));
 /// How long a task may take from its attachment to its first process.
@@ -47,9 +52,9 @@ pub(super) struct Front {
 struct Mount {
     mounted: Mounted,
     options: Options,
-    /// The size to which only a new mount can grow the file system.
-    pending_size: Option<u64>,
+    growth: Growth,
     next_trim: Instant,
+    next_urgent_trim: Instant,
     next_search: Instant,
     search_periods: Backoff,
 }
@@ -165,11 +170,12 @@ impl Driver {
             }
             Step::Grow { size } => {
                 let mount = mount.as_mut().ok_or(io::ErrorKind::NotConnected)?;
-                mount.pending_size = Some(size);
+                mount.growth.postpone(size, Instant::now());
                 if mount.mounted.grow(size)? {
-                    (mount.options.size, mount.pending_size) = (size, None);
+                    mount.options.size = size;
+                    mount.growth = Growth::default();
                 } else {
-                    info!("without CAP_SYS_RESOURCE, the volume grows when its task restarts or it is nearly full");
+                    info!("without CAP_SYS_RESOURCE, the volume grows when no task uses it");
                 }
                 Ok(())
             }
@@ -177,6 +183,9 @@ impl Driver {
                 let must_force = lock(&self.front.users).must_force;
                 if !is_forced && !must_force && mount.as_ref().is_some_and(|mount| self.front.is_used(mount)) {
                     return Err(io::Error::new(io::ErrorKind::ResourceBusy, "the volume is in use"));
+                }
+                if let Some(mount) = mount.as_ref().filter(|_| self.is_last_copy_full()) {
+                    trim(mount);
                 }
                 self.unmount(mount);
                 info!("unmounted the volume");
@@ -198,7 +207,25 @@ impl Driver {
         let now = Instant::now();
         let mut search_periods = SEARCH_PERIODS;
         let next_search = now + search_periods.fail();
-        Ok(Mount { mounted, options, pending_size: None, next_trim: now + FIRST_TRIM, next_search, search_periods })
+        Ok(Mount {
+            mounted,
+            options,
+            growth: Growth::default(),
+            next_trim: now + FIRST_TRIM,
+            next_urgent_trim: now,
+            next_search,
+            search_periods,
+        })
+    }
+
+    /// Whether the volume stays unmounted until this disk has room, so that now is the last chance for a trim. Under a
+    /// snapshot a trim would need room itself, and with another copy it would delay the failover.
+    fn is_last_copy_full(&self) -> bool {
+        let is_stuck = |state: &CopyReport| {
+            let is_last = state.register.as_ref().is_some_and(|register| register.in_sync.len() == 1);
+            is_last && state.fault == Some(Fault::DiskFull) && state.snapshots.is_empty()
+        };
+        self.outbox.reports(|reports| reports.state().is_some_and(is_stuck))
     }
 
     /// No task may outlive its mount.
@@ -226,11 +253,10 @@ impl Driver {
         if mount.mounted.has_failed() {
             return self.input(Input::Remount);
         }
-        if let Some(size) = mount.pending_size {
-            let is_nearly_full = mount.mounted.usage().is_ok_and(|usage| {
-                usage.available < usage.used / 20 || usage.available_inodes < usage.used_inodes / 20
-            });
-            if is_nearly_full || !self.front.is_used(mount) {
+        if let Some(size) = mount.growth.pending_size() {
+            // The new mount would also kill a task that is slow to start.
+            let has_starting = !lock(&self.front.users).starting.is_empty();
+            if !has_starting && !self.front.is_used(mount) {
                 return self.mount_again(slot, size);
             }
         }
@@ -244,9 +270,10 @@ impl Driver {
             let has_sqlite_wal = mount.mounted.has_sqlite_wal();
             self.outbox.reports(|reports| reports.has_sqlite_wal = has_sqlite_wal);
         }
-        if now >= mount.next_trim {
+        if now >= mount.next_trim || now >= mount.next_urgent_trim && self.engine.wants_trim() {
+            trim(mount);
             mount.next_trim = now + TRIM_PERIOD;
-            mount.mounted.trim().unwrap_or_else(|error| warn!(%error, "cannot trim the volume"));
+            mount.next_urgent_trim = Instant::now() + URGENT_TRIM_PERIOD;
         }
     }
 
@@ -260,6 +287,9 @@ impl Driver {
     }
 
     fn measure(&self, mount: Option<&Mount>) {
+        let awaits_growth = mount.is_some_and(|mount| mount.growth.is_overdue(Instant::now()));
+        self.outbox.reports(|reports| reports.awaits_growth = awaits_growth);
+
         let Some(Mount { mounted, .. }) = mount else { return };
         if let Ok(usage) = mounted.usage() {
             self.outbox.reports(|reports| {
@@ -275,14 +305,24 @@ impl Driver {
             && !lock(&self.front.users).is_exiting
     }
 
-    /// Gives the mounted volume to a user. `cgroup` is that of a starting task.
-    pub fn attach(&'static self, cgroup: Option<String>) -> io::Result<()> {
+    /// Grows the file system before a new user gets it, if it has no other. Returns whether it has the ordered size.
+    fn grow_if_unused(&'static self, slot: &mut Option<Mount>, ordered_size: u64) -> bool {
+        if let Some(mount) = slot.as_ref()
+            && let Some(size) = mount.growth.pending_size()
+            && self.front.becomes_unused(mount)
+        {
+            self.mount_again(slot, size);
+        }
+        let is_grown =
+            |mount: &Mount| mount.growth.pending_size().is_none() && mount.options.size >= ordered_size / BLOCK * BLOCK;
+        slot.as_ref().is_some_and(is_grown)
+    }
+
+    /// Gives the mounted volume to a user. `cgroup` is that of a starting task. The daemon repeats a refused request.
+    pub fn attach(&'static self, cgroup: Option<String>, ordered_size: Option<u64>) -> io::Result<()> {
         wait_for(PATIENCE, || self.is_serving());
         let mut slot = lock(&self.front.mount);
-        let growing = slot.as_ref().and_then(|mount| Some((mount, mount.pending_size?)));
-        if let Some((_, size)) = growing.filter(|(mount, _)| self.is_serving() && self.front.becomes_unused(mount)) {
-            self.mount_again(&mut slot, size);
-        }
+        let is_grown = self.is_serving() && self.grow_if_unused(&mut slot, ordered_size.unwrap_or(0));
         let mount = slot.as_mut().filter(|mount| self.is_serving() && !mount.mounted.has_failed());
         let mount = mount.ok_or_else(not_mounted)?;
         self.apply_sync(mount)?;
@@ -290,6 +330,9 @@ impl Driver {
             lock(&self.front.users).opened = Some(Instant::now());
             return Ok(());
         };
+        if !is_grown && mount.growth.holds_task(Instant::now()) {
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, "the volume is about to grow"));
+        }
         self.front.tasks.add(&cgroup)?;
         lock(&self.front.users).starting.insert(cgroup, Starting { since: Instant::now(), is_doomed: false });
         mount.search_periods.reset();
@@ -355,7 +398,7 @@ impl Driver {
         if self.front.tasks.are_running() || !wait_for(LOCK_TIME_MAX + PATIENCE, || !self.front.is_used(mount)) {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, "the volume is in use"));
         }
-        let size = mount.pending_size.unwrap_or(mount.options.size);
+        let size = mount.growth.pending_size().unwrap_or(mount.options.size);
         self.unmount(&mut slot);
         let begun = revert.begin(&call);
         self.mount_again(&mut slot, size);
@@ -381,6 +424,10 @@ impl Driver {
         lock(&self.front.users).snapshots.remove(&number);
         served
     }
+}
+
+fn trim(mount: &Mount) {
+    mount.mounted.trim().unwrap_or_else(|error| warn!(%error, "cannot trim the volume"));
 }
 
 fn not_mounted() -> io::Error {

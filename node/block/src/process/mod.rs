@@ -10,6 +10,7 @@
 //! | `readers` | Up to 15, on demand | Reads that overlap |
 //! | `links`, `link`, `identity` | Two for each link | Connections to the other copies |
 //! | `front` | One | The mount and its users |
+//! | `growth` | | The wait for a growth that needs a new mount |
 //! | `revert` | | The return to a snapshot |
 //! | `server` | One, and one for each connection | The control socket |
 //! | `outbox`, `reports` | One while a daemon runs | Messages to the daemon |
@@ -19,6 +20,7 @@
 mod device;
 mod engine;
 mod front;
+mod growth;
 mod identity;
 mod link;
 mod links;

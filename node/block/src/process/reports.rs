@@ -22,6 +22,7 @@ pub(super) struct Reports {
     pub room: Room,
     pub has_sqlite_wal: bool,
     pub needs_repair: bool,
+    pub awaits_growth: bool,
     sent: Option<(CopyReport, Instant)>,
 }
 
@@ -50,6 +51,7 @@ impl Reports {
         (report.used, report.has_sqlite_wal) = (self.used, self.has_sqlite_wal);
         report.room = self.room;
         report.needs_repair = self.needs_repair;
+        report.awaits_growth = self.awaits_growth;
         if let Some((sent, at)) = &self.sent {
             let with_old_amounts = with_amounts_of(sent, report.clone());
             let is_due = now.duration_since(*at) >= AMOUNTS_PAUSE && have_amounts_moved(sent, &report);

@@ -56,7 +56,7 @@ impl Driver {
                 ended
             }
             Request::Link { from } => self.accept(from, sockets.pop().ok_or(io::ErrorKind::InvalidInput)?.into()),
-            Request::Attach { cgroup } => respond(self.attach(cgroup).map(|()| Response::Done)),
+            Request::Attach { cgroup, size } => respond(self.attach(cgroup, size).map(|()| Response::Done)),
             Request::Snapshot { label } => respond(self.snapshot(label).map(|id| Response::Snapshot { id })),
             Request::DeleteSnapshot { id } => respond(self.delete_snapshot(id).map(|()| Response::Done)),
             Request::MountSnapshot { id } => {

@@ -294,13 +294,13 @@ fn a_volume_is_limited_until_it_grows_and_strangers_do_not_disturb_it() {
         assert!(closed.is_ok() || closed.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset));
     }
 
+    // Another user, such as a snapshot, has just had the volume. The next task must still get the new size.
+    cluster.machines[0].wait(cluster.machines[0].copies().mounted(VOLUME)).unwrap();
     cluster.size = SIZE;
-    cluster.until("the growth", |cluster| {
-        let space = nix::sys::statvfs::statvfs(&cluster.machines[0].file(""));
-        let is_grown = |space: nix::sys::statvfs::Statvfs| space.blocks() * space.fragment_size() > SIZE / 2;
-        space.is_ok_and(is_grown) && cluster.machines[1].report().size == SIZE
-    });
+    cluster.until("the growth of the other copy", |cluster| cluster.machines[1].report().size == SIZE);
     let _task = cluster.machines[0].start_task("task");
+    let space = nix::sys::statvfs::statvfs(&cluster.machines[0].file("")).unwrap();
+    assert!(space.blocks() * space.fragment_size() > SIZE / 2);
     cluster.machines[0].write("large", &content);
     cluster.until("the reported use", |cluster| cluster.machines[0].report().used >= 38 << 20);
     cluster.until_healthy(0);

@@ -125,6 +125,9 @@ pub struct CopyReport {
     /// On the primary, whether the file system has damage that the check before its mount did not repair.
     #[serde(skip_serializing_if = "is_default")]
     pub needs_repair: bool,
+    /// On the primary, whether the file system is smaller than the device until all of the volume's tasks have stopped.
+    #[serde(skip_serializing_if = "is_default")]
+    pub awaits_growth: bool,
 }
 
 /// How much a file system can hold, and how much of that is used.

@@ -109,6 +109,10 @@ fn describe(env: &Env, before: &CopyReport, after: &CopyReport, former: Option<P
             None => format!("can use its copy on {here} again"),
         });
     }
+    if after.awaits_growth && !before.awaits_growth {
+        happenings
+            .push(format!("keeps its old size until all its tasks have stopped, as {here} cannot grow it in use"));
+    }
     let (old, new) = (before.scrub, after.scrub);
     let has_ended = new.percent == 100 && (old.percent < 100 || old.began_at != new.began_at) && new.began_at > 0;
     if has_ended {
