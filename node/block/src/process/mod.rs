@@ -10,6 +10,7 @@
 //! | `readers` | Up to 15, on demand | Reads that overlap |
 //! | `links`, `link`, `identity` | Two for each link | Connections to the other copies |
 //! | `front` | One | The mount and its users |
+//! | `growth` | | The wait for a growth that needs a new mount |
 //! | `revert` | | The return to a snapshot |
 //! | `vacated` | | A restore that has deleted the old data |
 //! | `server` | One, and one for each connection | The control socket |
@@ -20,6 +21,7 @@
 mod device;
 mod engine;
 mod front;
+mod growth;
 mod identity;
 mod link;
 mod links;
