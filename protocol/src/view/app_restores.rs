@@ -175,7 +175,7 @@ impl View<'_> {
     }
 
     /// Whether the app's document has a change, so that it has a result.
-    pub fn has_change(&self, app: &str, change: &ChangeId) -> bool {
+    pub fn is_change_made(&self, app: &str, change: &ChangeId) -> bool {
         let state = self.brain.state();
         state.app_named(self.namespace, app).is_some_and(|app| state.is_made(app, change))
     }

@@ -204,7 +204,7 @@ impl View<'_> {
     }
 
     /// The targets and secrets from which a drill of an app of this namespace would read.
-    pub(super) fn drill_sources(&self, app: &str) -> BTreeSet<BackupAccess> {
+    pub fn drill_sources(&self, app: &str) -> BTreeSet<BackupAccess> {
         let sources = self.volumes_of_app(app).into_iter().filter_map(|volume| self.backup_source(&volume));
         sources.map(|source| self.backup_access(&source.target, &source.secret)).collect()
     }

@@ -7,7 +7,7 @@ use crate::base::ids::{AppId, VolumeId};
 use crate::base::time::rfc3339;
 use crate::model::namespace::{cli_for, qualify, unqualify};
 use crate::model::restore::VolumeRestore;
-use crate::model::snapshots::{Origin, Snapshot};
+use crate::model::snapshots::{Origin, REPLACED_HOURS, Snapshot};
 
 /// Whether a restore reads a snapshot of its volume, or may go back to it. `source` is the ID of what it reads.
 pub(super) fn is_needed(source: &str, snapshot: &Snapshot) -> bool {
@@ -52,6 +52,23 @@ impl View<'_> {
         let (_, volume) = self.brain.index().volumes.iter().find(|(_, one)| one.id == volume)?;
         let part = self.part_in_restore(&volume.name)?;
         self.volume_hold(&volume.name).filter(|_| is_needed(&part.from, snapshot))
+    }
+
+    /// Whether the restore that has a volume of this namespace fills it from this backup or snapshot, in either direction.
+    pub fn is_read_by_restore(&self, volume: &str, id: &str) -> bool {
+        let part = self.part_in_restore(&qualify(self.namespace, volume));
+        part.is_some_and(|part| part.from == id || part.kept.as_deref() == Some(id))
+    }
+
+    /// The snapshot with which the last restore of a volume is undone, and the time until which that was promised. The
+    /// promise counts from the end of the restore, which may come long after the snapshot.
+    pub(super) fn promised_undo(&self, stored: &str) -> Option<(String, u64)> {
+        let (namespace, name) = unqualify(stored);
+        let restores = self.brain.index().last_restores().filter(|(scope, ..)| *scope == namespace);
+        let promises =
+            restores.filter_map(|(.., restore)| Some((restore.volume(name)?.kept.clone()?, restore.active_at)));
+        let (snapshot, ended_at) = promises.max_by_key(|(_, at)| *at)?;
+        Some((snapshot, ended_at.saturating_add(REPLACED_HOURS * 3_600_000)))
     }
 
     /// What a restore has recorded about the volume with this stored name, until it lets go of its app.

@@ -52,9 +52,17 @@ pub struct SnapshotDuty {
     pub listed: Vec<Snapshot>,
     /// While the restore of an app has the volume, the ID of the backup or the snapshot that it reads.
     restored_from: Option<String>,
+    /// The snapshot that undoes the last restore of its app, and the time until which it stays.
+    promised_undo: Option<(String, u64)>,
 }
 
 impl SnapshotDuty {
+    /// When a snapshot of replaced data is deleted.
+    pub fn lapses_at(&self, snapshot: &Snapshot) -> Option<u64> {
+        let promised = self.promised_undo.as_ref().filter(|(id, _)| *id == snapshot.id);
+        crate::steward::snapshots::lapses_at(snapshot).map(|at| promised.map_or(at, |(_, until)| at.max(*until)))
+    }
+
     /// Whether the restore of an app needs a snapshot, so that neither its age nor a policy deletes it.
     pub fn must_keep(&self, snapshot: &Snapshot) -> bool {
         self.restored_from.as_ref().is_some_and(|source| is_needed(source, snapshot))
@@ -266,6 +274,7 @@ impl View<'_> {
                 obstacle: self.snapshot_obstacle(volume),
                 published: index.snapshots.get(&(volume.id, me)).cloned().unwrap_or_default(),
                 listed: self.all_snapshots(volume.id),
+                promised_undo: self.promised_undo(&volume.name),
                 restored_from: self.part_in_restore(&volume.name).map(|part| part.from.clone()),
             }
         };

@@ -135,6 +135,9 @@ async fn run(
     body: &DrillBody,
     audience: &Audience,
 ) -> Result<Result<u64, Problem>, Problem> {
+    // The request may have waited for another drill.
+    crate::restore_holds::require_free_data(api, app).await?;
+
     let copy = format!("{PREFIX}{}", &new_change().hex()[20..]);
     let _turn = api.context.drills.turn_of(api.namespace(), &copy);
     let began = api.read(|view| view.cluster_time()).await?;
@@ -142,7 +145,7 @@ async fn run(
     latest.started_at = began;
     latest.asked_by = api.user();
     if let Ok(plan) = &plan {
-        latest.subject = running::subject(api, plan, body).await?;
+        latest.subject = running::subject(api, app, plan, body).await?;
     }
     let guard = Guard::new(api, app, &copy).await?;
     let scoped = scoped(api);

@@ -51,10 +51,12 @@ pub async fn restore(
     _: Options<NoOptions>,
     Json(body): Json<RestoreBody>,
 ) -> Result<Response, Problem> {
-    // The restore of a whole app asks for the kept snapshot.
-    if !body.reports_kept {
+    let asked = (name.clone(), body.from.clone());
+    let is_step = body.reports_kept && api.read(move |view| view.is_read_by_restore(&asked.0, &asked.1)).await?;
+    if !is_step {
         crate::restore_holds::require_free_volume(&api, &name).await?;
     }
+
     let there = match &body.from_namespace {
         Some(namespace) => {
             let caller = admit_to(&api.validity, &api.caller, namespace, Role::Deployer).await?;

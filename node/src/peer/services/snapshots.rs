@@ -16,7 +16,7 @@ use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::Volume;
 use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::snapshots::{Origin, Snapshot, SnapshotFailure, SnapshotRecord};
-use rialto_protocol::steward::snapshots::{expired, lapses_at, next_snapshot};
+use rialto_protocol::steward::snapshots::{expired, next_snapshot};
 use rialto_protocol::view::SnapshotDuty;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -134,7 +134,7 @@ impl Scheduler {
         let old = duty.policy.iter().flat_map(|policy| expired(policy, listed, now));
         // After an interrupted restore, the replaced data may be all that a volume has until it is mounted.
         let earliest_lapse = if snapshots.is_unmounted(id) { now + DELETE_AGAIN_MS } else { 0 };
-        let lapse_time = |snapshot: &Snapshot| lapses_at(snapshot).map(|at| at.max(earliest_lapse));
+        let lapse_time = |snapshot: &Snapshot| duty.lapses_at(snapshot).map(|at| at.max(earliest_lapse));
         let has_lapsed = |snapshot: &Snapshot| lapse_time(snapshot).is_some_and(|at| at <= now);
         let leftovers = listed.iter().filter(|snapshot| snapshots.is_leftover(snapshot) || has_lapsed(snapshot));
         let unneeded = old.chain(leftovers).filter(|snapshot| !duty.must_keep(snapshot));

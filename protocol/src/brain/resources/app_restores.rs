@@ -69,6 +69,8 @@ fn begin(
     restore.active_at = restore.asked_at;
     restore.asked_on = env.cx.me();
     restore.before = state_of(env, namespace, app, restore.before.take());
+    restore.number =
+        index.restores.last_number(&key(Restore::NAME, namespace, app)).map_or(0, |last| last.saturating_add(1));
     if let Some(previous) = &previous {
         restore.succeed(previous).map_err(RequestError::Invalid)?;
     }

@@ -118,8 +118,8 @@ pub(super) fn collect(env: &mut Env, now: u64) {
         let old = winner(owners).filter(|(_, last)| last.at.saturating_add(KEPT_MS) < now && owners.contains_key(&me));
         old.is_some_and(|(owner, last)| owner != me || (last.value.is_none() && owners.len() == 1))
     };
-    // The records of a restore count together, so an unfinished one needs them all.
-    let is_merged = |key: &str| index.restores.is_unfinished(key);
+    // The records of a restore count together, so it needs them all until it is forgotten.
+    let is_merged = |key: &str| index.restores.last_number(key).is_some() && index.setting(key).is_some();
     let settings = index.settings.below("");
     let settings = settings.filter(|(key, owners)| has_ended(key, owners) || is_outdated(owners) && !is_merged(key));
     let reports = index.reports.below("").filter(|(key, owners)| has_ended(key, owners));

@@ -53,7 +53,10 @@ fn begin(driver: &mut Driver) {
     let restore = Box::new(Restore::new(RESTORE, "ada", Role::Deployer, RestoreSource::default(), volumes));
     record(driver, RestoreChange::Begin { restore, replaces: None });
     update(driver, RestoreUpdate::Stopped);
-    update(driver, RestoreUpdate::Attempt { volume: "data".into(), snapshots: Default::default(), kept: None });
+    update(
+        driver,
+        RestoreUpdate::Attempt { volume: "data".into(), present: None, snapshots: Default::default(), kept: None },
+    );
 }
 
 fn complete(driver: &mut Driver, release: Release) {

@@ -54,7 +54,7 @@ pub(super) async fn admit(
         };
 
         let plan = Plan::new(api, app, source.clone(), None, BackupPlace::default()).await?;
-        let is_same = drill.subject == Some(subject(api, &plan, body).await?);
+        let is_same = drill.subject == Some(subject(api, app, &plan, body).await?);
         let machine = &drill.machine;
         let note = match is_same {
             true => format!("following the same drill, which already runs on {machine}; its output is not shown"),
@@ -85,9 +85,10 @@ async fn result_of(api: &Shared, app: &str, drill: RunningDrill) -> Result<Optio
 }
 
 /// A hash of all that decides a drill's result. Two drills with the same one can stand in for each other.
-pub(super) async fn subject(api: &Shared, plan: &Plan, body: &DrillBody) -> Result<String, Problem> {
+pub(super) async fn subject(api: &Shared, app: &str, plan: &Plan, body: &DrillBody) -> Result<String, Problem> {
     let dumps = plan.dumps.iter().map(|volume| (volume.clone(), LATEST.to_string()));
     let chosen: Vec<(String, String)> = plan.volumes.clone().into_iter().chain(dumps).collect();
+    let app = app.to_string();
     let backups = api.read(move |view| {
         let mut backups = Vec::new();
         for (volume, id) in chosen {
@@ -97,7 +98,7 @@ pub(super) async fn subject(api: &Shared, plan: &Plan, body: &DrillBody) -> Resu
             let id = if id == LATEST { source.and_then(|source| source.last).map(|(id, _)| id) } else { Some(id) };
             backups.push((volume, place, id));
         }
-        backups
+        (backups, view.drill_sources(&app))
     });
     let backups = backups.await?;
 

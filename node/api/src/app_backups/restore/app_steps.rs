@@ -139,7 +139,7 @@ impl Attempt {
 
     async fn is_made(&self, change: ChangeId) -> Result<bool, Problem> {
         let app = self.duty.app.clone();
-        self.api.read(move |view| view.has_change(&app, &change)).await
+        self.api.read(move |view| view.is_change_made(&app, &change)).await
     }
 
     pub(super) async fn resume(&self) -> Result<(), Problem> {

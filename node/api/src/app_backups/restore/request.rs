@@ -8,7 +8,7 @@ use rialto_protocol::api::{ErrorCode, listed};
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::RestoreChange;
 use rialto_protocol::model::AppSpec;
-use rialto_protocol::model::namespace::cli_for;
+use rialto_protocol::model::namespace::{cli_for, qualify};
 use rialto_protocol::model::restore::{AppBefore, Restore, RestoreSource, VolumeRestore};
 use rialto_protocol::view::View;
 use rialto_recovery::api::{AppRestoreBody, Source};
@@ -199,6 +199,13 @@ fn consequences(view: View<'_>, app: &str, names: &[String]) -> Result<(Vec<Volu
         let mut services = rows().flat_map(|row| &row.services);
         if let Some(service) = services.find(|service| service.split('/').next().is_some_and(is_lasting)) {
             return Err(conflict(format!("{service} also uses volume {name}")).hint("stop that service first"));
+        }
+
+        // A move that has handed the volume over cannot fail any more, and deletes its snapshots.
+        if let Some(reason) = view.transit_reason(&qualify(view.current_namespace(), name))
+            && view.volume(name, None).is_ok_and(|at| at.reachable)
+        {
+            return Err(conflict(reason).hint("repeat the restore afterwards"));
         }
 
         let former = view.volume(name, None).ok();

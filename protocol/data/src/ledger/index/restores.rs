@@ -19,8 +19,9 @@ pub struct Restores {
 }
 
 impl Restores {
-    pub fn is_unfinished(&self, key: &str) -> bool {
-        self.unfinished.contains_key(key)
+    /// The number of the last restore with this key. Some of its records may remain after it was forgotten.
+    pub fn last_number(&self, key: &str) -> Option<u64> {
+        self.all.get(key).map(|restore| restore.number)
     }
 }
 
