@@ -3,12 +3,14 @@
 use std::fs;
 use std::path::PathBuf;
 
-use rialto_chaos::netns::{Lab, Output, can_mirror, run_within, until};
+use rialto_chaos::netns::{Lab, Output, can_mirror, run, run_within, until};
+use rialto_protocol::api::VolumeRow;
 
 use super::repositories::{PATIENCE, assert_fails, files_in};
 use super::{PASSWORD, machines, set_secret};
 use crate::app_file;
 use crate::restic_keys::cheapen_keys;
+use crate::wait_for_output;
 
 /// The task writes each number to `data` and then to `files`. At any moment, they differ by at most one.
 const APP: &str = "services:
@@ -57,9 +59,13 @@ impl Cluster {
 
     /// Deploys the app `shop`. `BACKUP` stands for a backup without a schedule, and `PLACE` for its target and secret.
     pub fn deploy(&self, text: &str) {
+        self.try_deploy(text).ok().unwrap();
+    }
+
+    fn try_deploy(&self, text: &str) -> Output {
         let place = format!("to: '{}', secret: key, schedule: '0 0 29 2 *'", self.target.display());
         let file = app_file(&self.lab, "shop", &text.replace("BACKUP", "backup: {PLACE}").replace("PLACE", &place));
-        self.rialto(&format!("deploy --timeout 240s --app shop -f {}", file.display())).ok().unwrap();
+        self.rialto(&format!("deploy --timeout 240s --app shop -f {}", file.display()))
     }
 
     /// Repeats a script in a service until it succeeds.
@@ -123,6 +129,51 @@ fn an_app_returns_to_one_moment_and_a_failed_restore_changes_nothing() {
     cluster.deploy_version("3", "");
     cluster.damage("shop/files");
     assert_fails(&cluster.rialto("app restore shop"), "has the same data and revision as before");
+    assert_eq!(cluster.versions(), "3 3 3");
+}
+
+#[test]
+fn a_restore_outlives_its_peer_and_another_peer_can_cancel_one() {
+    let Some(mut cluster) = Cluster::start(2) else { return };
+    cluster.deploy_version("1", "");
+    cluster.exec("shop", "head -c 256K /dev/urandom >/files/large");
+    cluster.rialto("backups create --app shop").ok().unwrap();
+    cheapen_keys(&cluster.lab, &cluster.target, PASSWORD);
+    cluster.deploy_version("2", "");
+
+    let volume: VolumeRow = cluster.rialto("volume inspect shop/files -o json").json().unwrap();
+    let owner = cluster.lab.index_of(&volume.machine).unwrap();
+    let other = 1 - owner;
+
+    // The largest pack has the content of `large`, which only the transfer of `files` reads. While a FIFO has its name,
+    // restic waits for a writer. The restore then stays between its two volumes.
+    let pack = files_in(&cluster.target.join("default/shop/files/data")).remove(0);
+    let aside = cluster.lab.folder().join("pack");
+    let begin_and_hold = |lab: &Lab| {
+        fs::rename(&pack, &aside).unwrap();
+        run("mkfifo", &[&pack]).unwrap();
+        lab.machine(owner).done(&["app", "restore", "shop", "--background"]).unwrap();
+
+        for machine in lab.machines() {
+            wait_for_output("the second volume", machine, &["status"], |status| {
+                status.stdout.contains("the restore of shop replaces volume shop/files")
+            });
+        }
+    };
+
+    begin_and_hold(&cluster.lab);
+    assert_fails(&cluster.try_deploy(&APP.replace("NUMBER", "3").replace("OPTIONS", "")), "is being restored");
+
+    cluster.lab.machine_mut(owner).kill_peer();
+    fs::rename(&aside, &pack).unwrap();
+    cluster.lab.machine_mut(owner).start(&[]).unwrap();
+    cluster.rialto("app restore shop --follow").ok().unwrap();
+    assert_eq!(cluster.versions(), "1 1 1");
+
+    cluster.deploy_version("3", "");
+    begin_and_hold(&cluster.lab);
+    let cancelled = cluster.lab.machine(other).done(&["app", "restore", "shop", "--cancel"]).unwrap();
+    assert!(cancelled.stderr.contains("has the same data and revision as before"), "{cancelled:?}");
     assert_eq!(cluster.versions(), "3 3 3");
 }
 
