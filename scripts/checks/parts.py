@@ -97,6 +97,7 @@ VERIFY = [
     ignored("lab-confined", labs("confined_runs")),
     ignored("lab-network", labs("doctor fallback floating routes sites"), jobs=2),
     ignored("lab-backups", labs("recovery snapshots volume_backups")),
+    ignored("lab-survival", labs("survival")),
     ignored("lab-mirrors", f"{labs('mirrors')} - {KILLS} - {PRESSURE}"),
     ignored("lab-forecast", labs("forecast")),
     ignored("lab-incidents", labs("incidents")),

@@ -119,6 +119,7 @@ mod lab_sources;
 mod lab_start;
 mod lab_stateful;
 mod lab_surges;
+mod lab_survival;
 mod lab_terminal;
 mod lab_tls;
 mod lab_tokens;
