@@ -41,7 +41,7 @@ pub struct Rotation {
     retired: Vec<String>,
     /// The stored name and the value of the hidden secret.
     list: (String, Vec<u8>),
-    _turn: OwnedMutexGuard<()>,
+    _turn: OwnedMutexGuard<Option<super::job::Requested>>,
 }
 
 impl Rotation {
