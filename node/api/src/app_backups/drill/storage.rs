@@ -21,7 +21,7 @@ use crate::app_backups::steps::{self, conflict};
 use crate::app_backups::{Audience, prefixed};
 use crate::apps::admission::Secrets;
 use crate::http::error::Problem;
-use crate::http::extract::{Json, NoOptions, Options};
+use crate::http::extract::{Json, Options};
 use crate::http::forward::error_response;
 use crate::http::principal::Identity;
 use crate::{Shared, volume_backups, volumes};
@@ -94,7 +94,9 @@ async fn create(api: &Shared, plan: &Plan, original: &str, copy: String, audienc
     let place = steps::place(api, &copy, writer.filter(|writer| names_machines && original.contains(writer))).await?;
 
     let body = VolumeBody { name: copy.clone(), machine: Some(place.peer.hex()) };
-    let response = volumes::make(api.clone(), Identity::Token, Options(NoOptions {}), Json(body)).await?;
+    let response =
+        volumes::make(api.clone(), Identity::Token, Options(volumes::MakeOptions { block_size: None }), Json(body))
+            .await?;
     if !response.status().is_success() {
         return Err(prefixed(&format!("cannot create the copy of volume {original}"), error_response(response).await));
     }
