@@ -31,7 +31,7 @@
 //! | Machine pools: their provider, their phase and their benchmark | [`pools`] |
 //! | The common part of those phases | `phase` |
 //! | Frameworks, also as a run of its own | [`frameworks`] |
-//! | Notifications, sources, certificates, scheduled backups, image copies and confined runs | [`duties`] |
+//! | Notifications, sources, certificates, scheduled backups, restores of apps, image copies and confined runs | [`duties`] |
 //! | Many runs | [`parallel`] |
 //! | Event loop and driver | [`world`], `driver`, `perform`, [`slow_peers`], `newer_messages`, `joining`, `links`, `leases` |
 //! | Simulated parts | [`machine`], `copies`, [`disk`], [`disk_use`], [`usage`], [`executor`], [`preparation`], [`network`], `sites`, [`places`], [`signing`], [`rng`] |

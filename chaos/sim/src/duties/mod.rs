@@ -12,6 +12,7 @@ mod drills;
 pub mod followed_images;
 pub mod images;
 pub mod notifications;
+pub mod restores;
 pub mod runs;
 pub mod sources;
 
@@ -72,6 +73,14 @@ pub enum DutyBug {
     DropLookups,
     /// A follower of an image does not deploy the digest that it has found.
     SkipNewDigests,
+    /// A daemon records the last volume of a restore as replaced, and leaves its data.
+    SkipLastVolume,
+    /// It does so with every volume.
+    SkipTransfers,
+    /// A daemon records that a volume has its earlier data again, and leaves the restored data.
+    SkipReturns,
+    /// A daemon that has restarted takes no steps of restores.
+    ForgetRestores,
     /// A bug in the brain's confinement.
     Confinement(ConfinementBug),
 }
@@ -132,6 +141,7 @@ impl Duties {
             Box::new(images::Images::new(bug)),
             Box::new(drills::Drills::new(seed, clocks_agree, bug)),
             Box::new(followed_images::FollowedImages::new(NAMESPACE, bug)),
+            Box::new(restores::Restores::for_workload(seed, bug)),
         ];
         let confines = rng.chance(0.5);
         if confines {

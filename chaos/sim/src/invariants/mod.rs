@@ -17,7 +17,7 @@
 //! [`STOP_ORDER`]. `copies` checks [`PRIMARY_ONLY`] and [`COPIES_KEPT`]. `floating` checks [`ONE_HOLDER`].
 //! `pools` checks [`POOL_MAX`], [`POOL_LEAKS`], [`POOL_OWN`] and [`POOL_VOLUMES`].
 //! `duties` checks [`NOTIFICATIONS`], [`SOURCES`], [`CERTIFICATES`], [`SCHEDULED_BACKUPS`], [`DRILLS`],
-//! [`FOLLOWED_IMAGES`],
+//! [`FOLLOWED_IMAGES`], [`ONE_MOMENT`], [`RESTORES_END`], [`RESTORES_TRUE`],
 //! [`IMAGE_COPIES`] and [`CONFINED_RUNS`].
 //! `incidents` checks [`RESULTS_TRUE`], [`RESULTS_END`], [`RESULTS_KEPT`], [`STOPS_ANNOUNCED`] and
 //! [`WORKING_STOPS_LAST`].
@@ -186,6 +186,12 @@ pub const CERTIFICATES: &str = "hosts-certified";
 pub const SCHEDULED_BACKUPS: &str = "backups-taken";
 /// Scheduled drills run once for each time, and every drill's copy is removed, also after a crash.
 pub const DRILLS: &str = "drills-cleaned-up";
+/// No task runs while the volumes of its app have the data of two moments, unless a user has forced a restore to end.
+pub const ONE_MOMENT: &str = "one-moment";
+/// The restore of an app names the machine that it waits for, and ends after the faults.
+pub const RESTORES_END: &str = "restores-end";
+/// A restore that has succeeded has replaced all volumes and started the app. One that went back has changed no data.
+pub const RESTORES_TRUE: &str = "restores-true";
 /// A service gets the digest of the tag that it follows, once if there is no fault, or the failure is reported.
 pub const FOLLOWED_IMAGES: &str = "images-followed";
 /// An imported image gets all its copies, and no more if there is no fault.
