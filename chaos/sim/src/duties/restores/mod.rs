@@ -7,7 +7,7 @@ mod truth;
 mod worker;
 
 use rialto_protocol::api::ChangeState;
-use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::base::ids::{ChangeId, VolumeId};
 use rialto_protocol::event::{ClientRequest, RestoreChange, ServiceAction};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::access::{Role, Scope};
@@ -62,6 +62,10 @@ pub struct Restores {
     is_calm: bool,
     rng: SimRng,
     bug: Option<DutyBug>,
+}
+
+fn id_of(view: &View<'_>, volume: &str) -> Option<VolumeId> {
+    view.volume(volume, None).ok().map(|at| at.volume.id)
 }
 
 /// Whether a volume exists on a machine that is up.
@@ -161,7 +165,7 @@ impl Restores {
         let volumes = VOLUMES.map(|name| VolumeRestore {
             name: name.into(),
             from: from.clone(),
-            former: view.volume(name, None).ok().map(|at| at.volume.id),
+            former: id_of(&view, name),
             may_create: !is_reachable(&view, name),
             may_discard: !is_reachable(&view, name),
             ..VolumeRestore::default()
@@ -208,13 +212,14 @@ impl Restores {
         self.change(RestoreChange::Update { id, update })
     }
 
-    /// Whether a restore says that it is stalled, and a volume is really lost. Only a user can help then.
+    /// Whether a restore says that it is stalled, and a volume or its earlier data is lost. Only a user can help then.
     fn needs_user(&self, world: &World, at: usize) -> bool {
         let Some(view) = self.view(world, at) else { return false };
         let Some(restore) = view.restore_of(APP).filter(|restore| restore.holds_app()) else { return false };
-        let is_lost = |volume: &VolumeRestore| match volume.may_create {
-            true => restore.is_aborted,
-            false => !is_reachable(&view, &volume.name),
+        let is_lost = |volume: &VolumeRestore| {
+            let is_gone = !is_reachable(&view, &volume.name);
+            let is_another = id_of(&view, &volume.name) != volume.former;
+            is_gone && !volume.may_create || restore.is_aborted && (is_gone || is_another || volume.may_discard)
         };
         view.restore_wait(APP, &restore).is_stalled && restore.volumes.iter().any(is_lost)
     }

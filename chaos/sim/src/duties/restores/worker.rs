@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::base::ids::{ChangeId, VolumeId};
 use rialto_protocol::event::{ClientRequest, ServiceAction};
-use rialto_protocol::model::restore::{Release, RestoreUpdate, VolumeRestore, Withdrawal};
+use rialto_protocol::model::restore::{EarlierData, Release, RestoreUpdate, VolumeRestore, Withdrawal};
 use rialto_protocol::view::{RestoreDuty, RestoreStep, ResultWatch, View};
 
-use super::{APP, Restores, VOLUMES, is_reachable};
+use super::{APP, Restores, VOLUMES, id_of, is_reachable};
 use crate::World;
 use crate::duties::DutyBug;
 use crate::duties::daemons::performs;
@@ -41,6 +41,8 @@ enum Next {
     Transfer(u64),
     /// Giving the volume this moment.
     Swap(u64),
+    /// Noting that a new volume with this moment has taken the place of another.
+    Created(Option<VolumeId>, u64),
     Record(RestoreUpdate),
     /// Recording that the app has been started.
     Release,
@@ -49,11 +51,6 @@ enum Next {
 
 /// What a worker does at once, and what it does afterwards.
 type Act = (Option<ClientRequest>, Next);
-
-/// Whether the restore may have created the volume, which then has no earlier data.
-fn is_created(view: &View<'_>, volume: &VolumeRestore) -> bool {
-    volume.may_create && view.volume(&volume.name, None).ok().map(|at| at.volume.id) != volume.former
-}
 
 impl Restores {
     /// Lets a daemon do the next thing that it can.
@@ -107,12 +104,17 @@ impl Restores {
                 RestoreStep::Replace(name) => self.swap_in(world, &view, duty, restore.volume(name)?, moment),
                 RestoreStep::Return(name) => {
                     if self.bug != Some(DutyBug::SkipReturns) {
-                        self.truth.replace(name, view.volume(name, None).ok()?.volume.id, moment, world.now_ms());
+                        self.truth.replace(name, id_of(&view, name)?, moment, world.now_ms());
                     }
                     Some((None, Next::Record(RestoreUpdate::Returned { volume: name.clone() })))
                 }
                 _ => None,
             },
+            Next::Created(former, moment) => {
+                let RestoreStep::Replace(name) = &duty.step else { return None };
+                self.truth.create(name, former, moment, world.now_ms());
+                self.record(duty, RestoreUpdate::Replaced { volume: name.clone(), kept: None })
+            }
             Next::Record(update) => self.record(duty, update),
             Next::Release => {
                 let change = Some(restore.start_id()).filter(|change| view.has_change(APP, change));
@@ -140,7 +142,7 @@ impl Restores {
                 self.record(duty, RestoreUpdate::Stopped)
             }
             RestoreStep::Replace(name) => self.attempt(world, view, duty, restore.volume(name)?),
-            RestoreStep::Abort(name) => self.abort(view, duty, restore.volume(name)?, None),
+            RestoreStep::Abort(name) => self.abort(duty, name, None),
             RestoreStep::Return(name) => self.give_back(world, view, duty, restore.volume(name)?),
             RestoreStep::Start => Some((Some(self.services(restore.start_id(), start)), Next::Release)),
             RestoreStep::Resume => {
@@ -152,11 +154,13 @@ impl Restores {
         }
     }
 
-    /// The snapshot with a volume's earlier data. A crash can come before the record of it.
+    fn earlier_data(&self, view: &View<'_>, volume: &VolumeRestore) -> EarlierData {
+        let snapshots: Vec<String> = self.truth.data(&volume.name).snapshots.keys().cloned().collect();
+        volume.earlier_data(id_of(view, &volume.name), &snapshots)
+    }
+
     fn kept(&self, view: &View<'_>, volume: &VolumeRestore) -> Option<String> {
-        let older = volume.older_snapshots.as_ref().filter(|_| !is_created(view, volume))?;
-        let mut snapshots = self.truth.data(&volume.name).snapshots.keys();
-        volume.kept.as_ref().or_else(|| snapshots.find(|name| !older.contains(*name))).cloned()
+        if let EarlierData::InSnapshot(kept) = self.earlier_data(view, volume) { Some(kept) } else { None }
     }
 
     fn is_in_use(&self, world: &World, view: &View<'_>, volume: &str) -> bool {
@@ -167,14 +171,16 @@ impl Restores {
     fn attempt(&self, world: &World, view: &View<'_>, duty: &RestoreDuty, volume: &VolumeRestore) -> Option<Act> {
         if volume.attempts >= ATTEMPTS_MAX || !volume.may_create && !is_reachable(view, &volume.name) {
             let reason = format!("cannot replace {}", volume.name);
-            return self.abort(view, duty, volume, Some(Withdrawal { code: Some(ErrorCode::Unreachable), reason }));
+            return self.abort(duty, &volume.name, Some(Withdrawal { code: Some(ErrorCode::Unreachable), reason }));
         }
         if self.is_in_use(world, view, &volume.name) {
             return None;
         }
 
         let snapshots: BTreeSet<String> = self.truth.data(&volume.name).snapshots.keys().cloned().collect();
-        let attempt = RestoreUpdate::Attempt { volume: volume.name.clone(), snapshots, kept: self.kept(view, volume) };
+        let present = id_of(view, &volume.name);
+        let attempt =
+            RestoreUpdate::Attempt { volume: volume.name.clone(), present, snapshots, kept: self.kept(view, volume) };
         Some((Some(self.update(duty.restore.id, attempt)), Next::Transfer(volume.from.parse().ok()?)))
     }
 
@@ -191,54 +197,38 @@ impl Restores {
             return self.record(duty, RestoreUpdate::Obstacle("the repository does not respond".into()));
         }
 
-        let present = view.volume(name, None).ok();
-        let replaced = |kept| Next::Record(RestoreUpdate::Replaced { volume: name.into(), kept });
-        match present {
-            Some(at) if at.reachable => {
-                let is_skipped = self.bug == Some(DutyBug::SkipTransfers)
-                    || self.bug == Some(DutyBug::SkipLastVolume) && name == VOLUMES[2];
-                if !is_skipped {
-                    self.truth.replace(name, at.volume.id, moment, world.now_ms());
-                }
-                Some((None, replaced(self.kept(view, volume))))
-            }
-            former if volume.may_create => {
-                self.truth.create(name, former.map(|at| at.volume.id), moment, world.now_ms());
-                let id = VolumeId(self.rng.bytes());
-                Some((
-                    Some(ClientRequest::VolumeRestored { scope: self.scope(), name: name.into(), id }),
-                    replaced(None),
-                ))
-            }
-            _ => None,
+        let present = id_of(view, name);
+        if !is_reachable(view, name) {
+            let id = VolumeId(self.rng.bytes());
+            let creation = ClientRequest::VolumeRestored { scope: self.scope(), name: name.into(), id };
+            return volume.may_create.then_some((Some(creation), Next::Created(present, moment)));
         }
+
+        let is_skipped =
+            self.bug == Some(DutyBug::SkipTransfers) || self.bug == Some(DutyBug::SkipLastVolume) && name == VOLUMES[2];
+        if !is_skipped {
+            self.truth.replace(name, present?, moment, world.now_ms());
+        }
+        Some((None, Next::Record(RestoreUpdate::Replaced { volume: name.into(), kept: self.kept(view, volume) })))
     }
 
-    fn abort(
-        &self,
-        view: &View<'_>,
-        duty: &RestoreDuty,
-        volume: &VolumeRestore,
-        failure: Option<Withdrawal>,
-    ) -> Option<Act> {
-        let is_intact = is_reachable(view, &volume.name) && !is_created(view, volume);
-        let is_unchanged = !volume.is_touched() || is_intact && self.kept(view, volume).is_none();
-        self.record(duty, RestoreUpdate::Abort { volume: volume.name.clone(), failure, is_unchanged })
+    fn abort(&self, duty: &RestoreDuty, volume: &str, failure: Option<Withdrawal>) -> Option<Act> {
+        self.record(duty, RestoreUpdate::Abort { volume: volume.into(), failure, is_unchanged: false })
     }
 
     fn give_back(&self, world: &World, view: &View<'_>, duty: &RestoreDuty, volume: &VolumeRestore) -> Option<Act> {
         let name = volume.name.clone();
-        if !is_reachable(view, &name) || is_created(view, volume) {
-            return self.record(duty, RestoreUpdate::Obstacle("its earlier data is gone".into()));
-        }
+        let snapshots = &self.truth.data(&name).snapshots;
+        let kept = match self.earlier_data(view, volume) {
+            EarlierData::InPlace => return self.record(duty, RestoreUpdate::Returned { volume: name }),
+            EarlierData::InSnapshot(kept) if is_reachable(view, &name) && snapshots.contains_key(&kept) => kept,
+            _ => return self.record(duty, RestoreUpdate::Obstacle("its earlier data is gone".into())),
+        };
         if self.is_in_use(world, view, &name) {
             return None;
         }
 
-        let Some(kept) = self.kept(view, volume) else {
-            return self.record(duty, RestoreUpdate::Returned { volume: name });
-        };
-        let moment = *self.truth.data(&name).snapshots.get(&kept)?;
+        let moment = snapshots[&kept];
         Some((
             Some(self.update(duty.restore.id, RestoreUpdate::Returning { volume: name, kept })),
             Next::Transfer(moment),
