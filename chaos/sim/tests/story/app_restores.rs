@@ -219,6 +219,37 @@ fn a_restore_outlasts_a_partition_and_a_start_on_its_other_side() {
 }
 
 #[test]
+fn a_second_restore_also_undoes_what_the_first_did_out_of_its_sight() {
+    let mut story = Story::new(None);
+    story.ask(story.runner, UserAction::Restore);
+    story.wait(|story| story.restore(story.runner).is_stopped);
+    story.cluster.run(1_000);
+    story.cluster.cut_off(story.runner);
+    story.cluster.cut_off(story.homes[2]);
+    story.wait(|story| story.driver.moments() == [1, 1, 0]);
+
+    story.ask(story.runner, UserAction::Restore);
+    story.ask(story.runner, UserAction::Cancel);
+    story.cluster.world.network.mend_all();
+    story.wait(|story| story.restore(story.runner).end.is_some());
+    assert_eq!((story.end(), story.driver.moments()), (Cancelled, [0; 3]));
+}
+
+#[test]
+fn the_stop_of_a_runner_that_was_cut_off_does_not_stop_the_restored_app() {
+    let mut story = Story::new(None);
+    story.ask(story.runner, UserAction::Restore);
+    story.cluster.run(1_000);
+    story.cluster.cut_off(story.runner);
+    story.wait(|story| story.restore(story.homes[0]).end.is_some());
+
+    story.cluster.world.network.mend_all();
+    story.wait(|story| story.restore(story.runner).end.is_some());
+    story.cluster.run(10_000);
+    assert_eq!((story.end(), story.cluster.running(APP)), (Succeeded, 3));
+}
+
+#[test]
 fn injected_bugs_are_detected() {
     for (bug, invariant) in [
         (DutyBug::SkipLastVolume, ONE_MOMENT),
