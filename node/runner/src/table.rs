@@ -97,7 +97,6 @@ workers! {
     VolumeBackups "volume-backups" "starts the scheduled backups of this machine's volumes",
     Drills "drills" "starts scheduled drills, and removes the copies of interrupted ones",
     ClusterBackups "cluster-backups" "takes the cluster's scheduled backups, and recovers its volumes",
-    Restores "restores" "takes this machine's steps in the restores of whole apps",
 
     // The parts of the daemon that have a crate of their own.
     AddressCache "address-cache" "stores the addresses of other peers",
@@ -117,4 +116,5 @@ workers! {
 
     // The releases pin the numbers of the rows above, so later workers follow here.
     Drains "drains" "records the result of this machine's drain",
+    Restores "restores" "takes this machine's steps in the restores of whole apps",
 }

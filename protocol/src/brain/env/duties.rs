@@ -22,7 +22,7 @@
 //! | Pulls of images | `nearest` | A layer is pulled twice, and each coordinator paces the registry's requests on its own. |
 //! | The scheduled backup | `History::runner` | The repository gets two backups. A peer with a stale state refuses to write one. |
 //! | Floating addresses | `floating_survey` | The address can be on both machines until they hear of each other. The terms in their reports then decide. |
-//! | Stopping and starting a restored app | `restore_runner` | Both make the same change. Neither decides whether the restore completes or goes back. |
+//! | Stopping and starting a restored app | `restore_runner` | Both make the same change. Both may also create a missing volume, and the record then shows a conflict if one aborts. |
 
 use super::Env;
 use crate::base::ids::PeerId;

@@ -38,6 +38,8 @@ pub struct Restore {
     pub id: ChangeId,
     /// One more than that of the app's previous restore.
     pub number: u64,
+    /// The unfinished restore whose place it has taken.
+    pub replaces: Option<ChangeId>,
     pub author: String,
     /// The steps have the author's rights, whichever peer takes them.
     pub role: Role,
@@ -143,6 +145,10 @@ pub struct VolumeRestore {
     pub older_snapshots: Option<BTreeSet<String>>,
     /// The snapshot with its earlier data.
     pub kept: Option<String>,
+    /// Whether the replaced restore may have changed it unseen, so that only its machine knows.
+    pub is_in_doubt: bool,
+    /// Whether the replaced restore has given it its earlier data, so that nothing else is inherited.
+    pub was_returned: bool,
 }
 
 /// How far a volume has come.
@@ -191,7 +197,7 @@ impl VolumeRestore {
 
     /// Whether it may have other data than before the restore.
     pub fn is_touched(&self) -> bool {
-        self.older_snapshots.is_some() && self.stage != Stage::Returned
+        (self.older_snapshots.is_some() || self.is_in_doubt) && self.stage != Stage::Returned
     }
 }
 
@@ -242,6 +248,7 @@ impl Restore {
         Self {
             id,
             number: 0,
+            replaces: None,
             author: author.into(),
             role,
             asked_at: 0,

@@ -120,3 +120,35 @@ fn the_snapshots_tell_what_an_interrupted_attempt_has_done() {
     db.former = None;
     assert_eq!(db.earlier_data(Some(other), &snapshots), EarlierData::Absent(other));
 }
+
+#[test]
+fn a_restore_asks_the_machine_of_a_volume_that_its_predecessor_may_have_begun() {
+    let seen = restore(1, &["db", "uploads", "index"]);
+    let mut second = restore(2, &["db", "uploads", "index"]);
+    second.succeed(&seen).unwrap();
+    let touched = |one: &Restore| Vec::from_iter(one.volumes.iter().map(VolumeRestore::is_touched));
+    assert_eq!(touched(&second), [true, false, false]);
+
+    let mut unseen = seen;
+    replace(&mut unseen, "db", Some("snap-1"));
+    let merged = Restore::merged([second, unseen]).unwrap();
+    assert_eq!(touched(&merged), [true, true, false]);
+    assert_eq!(merged.volumes[0].kept.as_deref(), Some("snap-1"));
+}
+
+#[test]
+fn a_restore_inherits_no_snapshot_that_its_predecessor_has_used_up() {
+    let mut first = restore(1, &["db", "uploads"]);
+    replace(&mut first, "db", Some("snap-1"));
+    let stale = first.clone();
+    let mut second = restore(2, &["db", "uploads"]);
+    second.succeed(&stale).unwrap();
+
+    first.apply(RestoreUpdate::Abort { volume: "uploads".into(), failure: None, is_unchanged: false }, 4).unwrap();
+    first.apply(RestoreUpdate::Returned { volume: "db".into() }, 5).unwrap();
+    let mut at_machine = Restore::merged([second.clone(), first]).unwrap();
+    replace(&mut at_machine, "db", Some("snap-2"));
+
+    let merged = Restore::merged([second, stale, at_machine]).unwrap();
+    assert_eq!(merged.volumes[0].kept.as_deref(), Some("snap-2"));
+}

@@ -202,11 +202,12 @@ impl Restore {
     /// Fails if this one lacks a volume that `previous` has changed.
     pub fn succeed(&mut self, previous: &Restore) -> Result<(), String> {
         if previous.holds_app() {
-            let mut touched = previous.volumes.iter().filter(|volume| volume.is_touched());
+            let mut touched = previous.volumes.iter().filter(|one| one.is_touched() && one.older_snapshots.is_some());
             if let Some(left) = touched.find(|volume| self.volume(&volume.name).is_none()) {
                 return Err(format!("the unfinished restore has changed volume {}, which this one lacks", left.name));
             }
             self.inherit(previous);
+            self.replaces = Some(previous.id);
             self.before = previous.before.clone();
         }
 
@@ -219,17 +220,5 @@ impl Restore {
         self.earlier = previous.earlier.iter().cloned().chain([past]).collect();
         self.earlier.drain(..self.earlier.len().saturating_sub(EARLIER_MAX));
         Ok(())
-    }
-
-    /// Takes over what an unfinished restore knows about the earlier data of the volumes that it has changed.
-    pub(super) fn inherit(&mut self, other: &Restore) {
-        for volume in &mut self.volumes {
-            let Some(touched) = other.volume(&volume.name).filter(|one| one.is_touched()) else { continue };
-            volume.former = touched.former;
-            volume.may_discard |= touched.may_discard || touched.stage == Stage::Replaced && touched.kept.is_none();
-            volume.was_unused = touched.was_unused;
-            volume.older_snapshots.clone_from(&touched.older_snapshots);
-            volume.kept = touched.kept.clone().or(volume.kept.take());
-        }
     }
 }
