@@ -67,7 +67,7 @@ pub(crate) fn has_stamp(volume: &Path) -> bool {
 }
 
 /// Identifies a directory across renames and reboots.
-fn identity(dir: &Path) -> io::Result<String> {
+pub(crate) fn identity(dir: &Path) -> io::Result<String> {
     let found = fs::metadata(dir)?;
     let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
     Ok(format!("{} {}", found.ino(), created.as_nanos()))

@@ -18,7 +18,8 @@ use rialto_data::base::ids::VolumeId;
 use rialto_data::model::snapshots::{Origin, Snapshot};
 use rialto_node_base::reserve;
 
-pub use self::replaced::{Reservation, keep_replaced};
+pub(crate) use self::replaced::has_reserved;
+pub use self::replaced::{Reservation, keep_replaced, settle_replaced};
 use crate::mounts::{self, Held, clear};
 use crate::volumes::{DATA, GOING, VolumeStore};
 
@@ -112,10 +113,11 @@ pub(crate) fn lasting_bytes(volume: &Path) -> u64 {
     lasting.fold(0, |sum, (snapshot, _)| sum.saturating_add(snapshot.bytes))
 }
 
-/// Deletes the snapshots that a crash has left incomplete or half deleted.
+/// Deletes the snapshots that a crash has left incomplete or half deleted, except for the reserved ones.
 pub(crate) fn settle(volume: &Path) -> io::Result<()> {
     let partial = entries(volume).filter(|(name, _)| name.starts_with(DRAFT) || name.starts_with(GOING));
-    partial.filter(|(_, dir)| !is_in_use(dir)).try_for_each(|(_, dir)| clear(&dir))
+    let mut abandoned = partial.filter(|(name, dir)| replaced::reserved_name(name).is_none() && !is_in_use(dir));
+    abandoned.try_for_each(|(_, dir)| clear(&dir))
 }
 
 /// Deletes the renamed directory of a removed volume, except for the snapshots that are in use.

@@ -241,11 +241,11 @@ impl VolumeStore {
 /// Deletes the remains of a restore, unless it is still running.
 pub(crate) fn settle(volume: &Path) -> io::Result<()> {
     let staging = volume.join(RESTORING);
-    if !staging.exists() {
+    if !staging.exists() && !snapshots::has_reserved(volume) {
         return Ok(());
     }
     match lock_restore(volume)? {
-        Some(_lock) => clear(&staging),
+        Some(_lock) => snapshots::settle_replaced(volume).and_then(|()| clear(&staging)),
         None => Ok(()),
     }
 }

@@ -33,7 +33,10 @@ impl Snapshots {
         }
 
         let this = self.clone();
-        let all = on_thread(move || Ok(this.list(volume))).await?;
+        let all = on_thread(move || this.0.store.await_replaced(volume).map(|()| this.list(volume))).await?;
+
+        // The ledger may lack the snapshot of a restore that has outlived the last daemon.
+        self.0.changed.notify_one();
         Ok(all.into_iter().filter(|one| one.origin == Origin::Restore).map(|one| one.id).collect())
     }
 

@@ -112,7 +112,8 @@ fn restore(volume: &Path, user: &str, space: Space, connection: &mut Connection)
     let held = space.fallback.is_some().then_some(unused);
 
     let staging = volume.join(RESTORING);
-    mounts::clear(&staging).map_err(&wrong)?;
+    let clear_staging = || snapshots::settle_replaced(volume).and_then(|()| mounts::clear(&staging));
+    clear_staging().map_err(&wrong)?;
     let restored = unpack(volume, &staging, space, connection).and_then(|()| {
         let _held = match held {
             Some(held) => held,
@@ -125,7 +126,7 @@ fn restore(volume: &Path, user: &str, space: Space, connection: &mut Connection)
         unless_absent(snapshots::keep_replaced(volume, &staging)).map(drop).map_err(unkept)
     });
     // This is either a partial extraction or previous content that is not kept.
-    let _ = mounts::clear(&staging);
+    let _ = clear_staging();
     restored
 }
 

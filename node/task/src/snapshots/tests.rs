@@ -47,6 +47,44 @@ fn replaced_data_becomes_a_snapshot_only_while_one_is_reserved() {
 }
 
 #[test]
+fn replaced_data_stays_wherever_its_restore_is_interrupted() {
+    use crate::volumes::{RESTORING, lock_restore};
+
+    for steps in 0..=3 {
+        let (_data, store) = with_data();
+        let volume = store.dir(ID);
+        let staging = volume.join(RESTORING);
+        let snapshot = Snapshot::new(1, 5, Origin::Restore);
+        let reservation = store.reserve_snapshot(ID, &snapshot).unwrap();
+        let (_, draft) = entries(&volume).next().unwrap();
+
+        // The daemon restarts while the process of the restore goes on.
+        let process = lock_restore(&volume).unwrap();
+        fs::create_dir(&staging).unwrap();
+        drop(reservation);
+        store.sweep(|| Some(BTreeSet::from([ID]))).unwrap();
+
+        if steps > 0 {
+            fs::rename(store.data(ID), volume.join("swapped")).unwrap();
+            fs::rename(&staging, store.data(ID)).unwrap();
+            fs::rename(volume.join("swapped"), &staging).unwrap();
+        }
+        match steps {
+            2 => fs::rename(&staging, draft.join(DATA)).unwrap(),
+            3 => keep_replaced(&volume, &staging).unwrap(),
+            _ => {}
+        }
+        drop(process);
+
+        store.await_replaced(ID).unwrap();
+        assert_eq!(entries(&volume).count(), usize::from(steps > 0), "after {steps} steps");
+        if steps > 0 {
+            assert_eq!(rows(&store.open_snapshot(ID, &snapshot.id).unwrap().1), vec![1; 100_000]);
+        }
+    }
+}
+
+#[test]
 fn a_snapshot_keeps_its_contents_and_counts_as_used_space() {
     let (data, store) = with_data();
     let first = take(&store, 1, None, &|| true).unwrap();
