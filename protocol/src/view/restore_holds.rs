@@ -6,7 +6,7 @@ use crate::api::ChangeResult;
 use crate::base::ids::{AppId, VolumeId};
 use crate::base::time::rfc3339;
 use crate::model::namespace::{cli_for, qualify, unqualify};
-use crate::model::restore::VolumeRestore;
+use crate::model::restore::{Stage, VolumeRestore};
 use crate::model::snapshots::{Origin, REPLACED_HOURS, Snapshot};
 
 /// Whether a restore reads a snapshot of its volume, or may go back to it. `source` is the ID of what it reads.
@@ -50,7 +50,9 @@ impl View<'_> {
     pub fn snapshot_hold(&self, volume: VolumeId, snapshot: &Snapshot) -> Option<String> {
         self.brain.index().unfinished_restores().next()?;
         let (_, volume) = self.brain.index().volumes.iter().find(|(_, one)| one.id == volume)?;
-        let part = self.part_in_restore(&volume.name)?;
+
+        // Once a volume has its earlier data again, the restore deletes the snapshots that it has made.
+        let part = self.part_in_restore(&volume.name).filter(|part| part.stage != Stage::Returned)?;
         self.volume_hold(&volume.name).filter(|_| is_needed(&part.from, snapshot))
     }
 

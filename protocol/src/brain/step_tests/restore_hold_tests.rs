@@ -129,6 +129,20 @@ fn snapshots_backups_and_waits_respect_the_hold_until_it_ends() {
 }
 
 #[test]
+fn a_restore_that_has_given_a_volume_back_may_delete_its_snapshots() {
+    let mut driver = stopped_shop();
+    begin(&mut driver);
+    update(&mut driver, RestoreUpdate::Abort { volume: "data".into(), failure: None, is_unchanged: false });
+
+    for is_held in [true, false] {
+        let view = driver.brain.view(driver.now);
+        let volume = view.volume("data", None).unwrap().volume.id;
+        assert_eq!(view.snapshot_hold(volume, &Snapshot::new(2, 2, Origin::Restore)).is_some(), is_held);
+        update(&mut driver, RestoreUpdate::Returned { volume: "data".into() });
+    }
+}
+
+#[test]
 fn a_stopped_app_has_a_finding_from_the_start_of_its_restore_until_a_bad_end_is_repaired() {
     for is_forced in [false, true] {
         let mut driver = stopped_shop();
