@@ -55,6 +55,23 @@ impl View<'_> {
         requests::check_deploy(&self.brain.env, by, app, spec, secrets)
     }
 
+    /// Like [`Self::check_deploy`]. A restore that holds the app admits the deploy if `change` is one of its own.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the error that the deploy would get.
+    #[doc(hidden)]
+    pub fn check_deploy_as(
+        &self,
+        by: &Scope,
+        change: Option<ChangeId>,
+        app: &str,
+        spec: AppSpec,
+        secrets: &[(String, usize)],
+    ) -> Result<(), RequestError> {
+        requests::check_deploy_as(&self.brain.env, by, change, app, spec, secrets)
+    }
+
     /// The secrets that changed after an app's services were rolled out. `None` if the app does not exist.
     pub fn outdated_secrets(&self, app: &str) -> Option<OutdatedSecrets> {
         let mut outdated = edits::changed_secrets(&self.brain.env, self.brain.state().app_named(self.namespace, app)?);

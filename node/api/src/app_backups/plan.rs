@@ -257,7 +257,11 @@ async fn find_backup(
 
 /// Fails if a deploy of this spec would be refused, or lacks an image or shipped content.
 pub async fn check_deploy(api: &Shared, app: &str, spec: &AppSpec, secrets: &Secrets) -> Result<(), Problem> {
-    api.check_deploy(app, spec, sizes(secrets), Vec::new()).await?;
+    // A restore that takes the place of a stalled one is not refused for the hold of that one.
+    let asked = app.to_string();
+    let last_restore = api.read(move |view| view.restore_of(&asked).map(|restore| restore.id)).await?;
+    api.check_deploy_as(last_restore, app, spec, sizes(secrets), Vec::new()).await?;
+
     api.check_images(app, spec, Lookups::new()).await?;
     let mounts = spec.services.values().flat_map(|service| &service.container.mounts.shipped);
     let shipped: Vec<(String, String)> = mounts.map(|mount| (mount.image(app), mount.source.clone())).collect();

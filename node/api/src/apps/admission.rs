@@ -138,6 +138,18 @@ impl Shared {
         &self,
         app: &str,
         spec: &AppSpec,
+        secrets: Vec<(String, usize)>,
+        seeded: Vec<String>,
+    ) -> Result<(), Problem> {
+        self.check_deploy_as(None, app, spec, secrets, seeded).await
+    }
+
+    /// Like [`Self::check_deploy`]. A restore that holds the app admits the deploy if `change` is one of its own.
+    pub(crate) async fn check_deploy_as(
+        &self,
+        change: Option<ChangeId>,
+        app: &str,
+        spec: &AppSpec,
         mut secrets: Vec<(String, usize)>,
         seeded: Vec<String>,
     ) -> Result<(), Problem> {
@@ -152,7 +164,7 @@ impl Shared {
         self.check_bind_mounts(spec).await?;
         let (app, spec, by) = (app.to_owned(), spec.clone(), self.caller.scope.clone());
         let checked = self.read(move |view| {
-            view.check_deploy(&by, &app, spec.clone(), &secrets)?;
+            view.check_deploy_as(&by, change, &app, spec.clone(), &secrets)?;
             let unplaceable = |message: String| Problem::new(ErrorCode::Unplaceable, message).at("spec");
             view.place_volumes(&app, &spec, &seeded).map(drop).map_err(unplaceable)
         });
@@ -173,7 +185,7 @@ pub(super) async fn commit(
     if secrets.is_empty() {
         return store(&api, change, app, spec, services).await;
     }
-    api.check_deploy(&app, &spec, sizes(&secrets), Vec::new()).await?;
+    api.check_deploy_as(Some(change), &app, &spec, sizes(&secrets), Vec::new()).await?;
     // A client that disconnects must not stop the work between the secrets and the spec.
     let slot = api.follower()?;
     let work = async move {

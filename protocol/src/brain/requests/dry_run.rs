@@ -31,8 +31,26 @@ pub(crate) fn check_deploy(
     spec: AppSpec,
     secrets: &[(String, usize)],
 ) -> Result<(), RequestError> {
-    let origin = origin(by);
+    check_deploy_as(env, by, None, name, spec, secrets)
+}
+
+/// Like [`check_deploy`]. A restore that holds the app admits the deploy if `change` is one of its own.
+pub(crate) fn check_deploy_as(
+    env: &Env,
+    by: &Scope,
+    change: Option<ChangeId>,
+    name: &str,
+    spec: AppSpec,
+    secrets: &[(String, usize)],
+) -> Result<(), RequestError> {
+    let mut origin = origin(by);
     let Admitted { app, spec, .. } = Requests::admit(env, &origin, name, spec)?;
+
+    if let Some(change) = change
+        && env.state.restore_holding(&app.namespace, &app.name).is_some_and(|restore| restore.owns(&change))
+    {
+        origin.change = change;
+    }
     check_change(env, &origin, &app, &Edit::Spec(spec))?;
     if secrets.is_empty() {
         return Ok(());

@@ -48,7 +48,7 @@ use crate::ledger::{Document, Edit};
 use crate::model::access::Scope;
 use crate::model::{AppSpec, ServiceSpec};
 use crate::wire::Message;
-pub(crate) use dry_run::{check_alone, check_deploy, completed_spec};
+pub(crate) use dry_run::{check_alone, check_deploy, check_deploy_as, completed_spec};
 pub(super) use images::record_image;
 pub(crate) use images::{import_notes, names_to_resolve, with_resolved};
 pub(super) use isolation::check_write_share;

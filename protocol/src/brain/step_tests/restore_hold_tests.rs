@@ -5,7 +5,7 @@ use crate::api::ChangeState;
 use crate::api::findings::Finding;
 use crate::event::{ClientRequest, RestoreChange, TaskReport};
 use crate::model::ClaimState;
-use crate::model::access::Role;
+use crate::model::access::{Role, Scope};
 use crate::model::restore::{Release, Restore, RestoreSource, RestoreUpdate, VolumeRestore};
 use crate::model::snapshots::{Origin, Snapshot};
 use crate::model::volume::{Named, VolumeMount};
@@ -140,6 +140,20 @@ fn a_restore_that_has_given_a_volume_back_may_delete_its_snapshots() {
         assert_eq!(view.snapshot_hold(volume, &Snapshot::new(2, 2, Origin::Restore)).is_some(), is_held);
         update(&mut driver, RestoreUpdate::Returned { volume: "data".into() });
     }
+}
+
+#[test]
+fn the_check_of_a_deploy_admits_only_the_changes_of_the_restore() {
+    let mut driver = stopped_shop();
+    begin(&mut driver);
+    let view = driver.brain.view(driver.now);
+    let ada = Scope::new("default", "ada", Role::Deployer);
+    let spec = AppSpec::clone(&view.app_spec("shop").unwrap());
+    let check = |change| view.check_deploy_as(&ada, change, "shop", spec.clone(), &[]);
+
+    assert_eq!(check(Some(view.restore_of("shop").unwrap().start_id())), Ok(()));
+    assert!(check(Some(ChangeId([2; 16]))).is_err());
+    assert!(check(None).is_err());
 }
 
 #[test]
