@@ -25,6 +25,7 @@ use crate::commands::image::stored_on;
 use crate::exit::{Exit, Failure};
 use crate::output::{one_line, report};
 use builder::{Builder, LocalImage};
+pub use dialect::Dialect;
 
 /// Which services a deploy builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,11 +126,12 @@ pub async fn run(
             }
         };
         let Some(named) = loaded.spec.services.get(&service).map(|service| service.image.clone()) else { continue };
-        loaded.passwords.refuse_build(&loaded.dir, &service, &build)?;
         let peer = built.architecture.as_deref();
         let local = match done.iter().find(|(other, _)| *other == build) {
             Some((_, local)) => local.clone(),
-            None => deadline.excluding(|| builder.build(&service, &build, &loaded.dir, &named, peer))?,
+            None => {
+                deadline.excluding(|| builder.build(&service, &build, &loaded.dir, &loaded.passwords, &named, peer))?
+            }
         };
         let image = built_name(&named, &local.id);
         use_image(loaded, &service, &image);

@@ -12,10 +12,11 @@ use rialto_protocol::compose::build::{Build, is_remote};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::volume::Content;
 
+use super::build::Dialect;
 use super::local_files::beside;
 use super::paths::locate;
 use crate::exit::{Exit, Failure};
-use crate::output::one_line;
+use crate::output::{one_line, report};
 
 /// The existing files of the backups' secrets, without symlinks in their paths.
 #[derive(Clone, Debug, Default)]
@@ -39,27 +40,76 @@ impl PasswordFiles {
         inner.filter(|path| !path.as_os_str().is_empty()).map(PathBuf::from).collect()
     }
 
-    /// Fails if a builder on this computer would copy one of the files. It reads its context itself, so only an ignore
-    /// file can hide something from it. `dir` is the app's directory.
-    pub fn refuse_build(&self, dir: &Path, service: &str, build: &Build) -> Result<(), Failure> {
-        let dockerfile = match &build.inline {
-            Some(text) => text.clone(),
-            None => dockerfile_of(dir, build).map(|path| text_of(dir, &path)).unwrap_or_default(),
-        };
-
+    /// Hides the files from a builder on this computer, which reads its contexts itself. Returns the rules that must
+    /// replace those of the main context, if they let one of the files through. `dir` is the app's directory.
+    ///
+    /// Fails if the builder takes no rules for a context, and would copy one of the files from it.
+    pub fn ignore_rules(
+        &self,
+        dialect: Dialect,
+        dir: &Path,
+        service: &str,
+        build: &Build,
+    ) -> Result<Option<String>, Failure> {
+        let mut new_rules: Option<String> = None;
         for context in contexts(dir, build) {
-            let ignore = Ignore::parse(&text_of(dir, &context.ignore_file)).unwrap_or_default();
-            for file in self.below(&locate(dir, context.path)?) {
-                let file = file.to_string_lossy();
-                if !ignore.excludes(&file) && may_copy(&dockerfile, context.name, &file) {
-                    let message = format!("the build of {service} would copy {file}, which has the backups' password");
-                    let hint = format!("add the line {file} to {}", context.ignore_file);
-                    return Err(Failure::new(Exit::Refused, one_line(&message)).hint(one_line(&hint)));
+            // The builder reports a context that it cannot find.
+            let Ok(root) = locate(dir, context.path) else { continue };
+            let ignore_file = ignore_file_for(dialect, dir, build, &context);
+            let rules = text_of(dir, &ignore_file);
+            let ignore = Ignore::parse(&rules).unwrap_or_default();
+
+            for path in self.below(&root) {
+                let file = path.to_string_lossy();
+                if ignore.excludes(&file) {
+                    continue;
+                }
+
+                let subject = format!("{file}, which has the backups' password");
+                let cure = format!("add the line {file} to {ignore_file}");
+                if context.name.is_none() && dialect != Dialect::LegacyDocker {
+                    new_rules.get_or_insert_with(|| rules.clone()).push_str(&rule_for(&file));
+                    report(one_line(&format!("note: {service} is built without {subject}")));
+                } else if copies(&dockerfile_text(dir, build).unwrap_or_default(), context.name, &file) {
+                    let message = format!("the build of {service} would copy {subject}");
+                    return Err(Failure::new(Exit::Refused, one_line(&message)).hint(one_line(&cure)));
+                } else {
+                    report(one_line(&format!("warning: the build of {service} can read {subject}; {cure}")));
                 }
             }
         }
-        Ok(())
+        Ok(new_rules)
     }
+}
+
+/// The line of an ignore file that leaves out exactly this path.
+fn rule_for(file: &str) -> String {
+    let mut rule = String::from("\n/");
+    for character in file.chars() {
+        if matches!(character, '*' | '?' | '[' | '\\') {
+            rule.push('\\');
+        }
+        rule.push(character);
+    }
+    rule
+}
+
+/// The ignore file that a builder reads for a context. It may not exist.
+fn ignore_file_for(dialect: Dialect, dir: &Path, build: &Build, context: &Context<'_>) -> String {
+    let mut stems = Vec::new();
+    if context.name.is_none() && dialect != Dialect::LegacyDocker {
+        stems.extend(dockerfile_of(dir, build));
+    }
+    stems.push(format!("{}/", context.path));
+
+    let mut files = Vec::new();
+    for stem in stems {
+        if !dialect.is_docker() {
+            files.push(format!("{stem}.containerignore"));
+        }
+        files.push(format!("{stem}.dockerignore"));
+    }
+    files.into_iter().find(|file| exists(dir, file)).unwrap_or_else(|| format!("{}/.dockerignore", context.path))
 }
 
 /// The ignore files that do not yet hide the file `name` of the app's directory `dir` from Git and from builds.
@@ -112,11 +162,21 @@ fn ignore_file_in(dir: &Path, context: &str) -> String {
     if !exists(dir, &of_docker) && exists(dir, &of_buildah) { of_buildah } else { of_docker }
 }
 
+/// `None` if the Dockerfile cannot be read. The builder reports that.
+pub fn dockerfile_text(dir: &Path, build: &Build) -> Option<String> {
+    if build.inline.is_some() {
+        return build.inline.clone();
+    }
+    let path = locate(dir, &dockerfile_of(dir, build)?).ok()?;
+    fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+}
+
 fn dockerfile_of(dir: &Path, build: &Build) -> Option<String> {
     if build.inline.is_some() {
         return None;
     }
-    let names = build.dockerfile.as_deref().map_or(vec!["Dockerfile", "Containerfile"], |name| vec![name]);
+    let names =
+        build.dockerfile.as_deref().map_or(vec!["Dockerfile", "dockerfile", "Containerfile"], |name| vec![name]);
     let mut paths = names.into_iter().map(|name| Path::new(&build.context).join(name).to_string_lossy().into_owned());
     paths.find(|path| exists(dir, path))
 }
@@ -131,8 +191,8 @@ fn text_of(dir: &Path, path: &str) -> String {
     String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
 }
 
-/// Whether a `COPY` or an `ADD` may take a file from the context with this name.
-fn may_copy(dockerfile: &str, context: Option<&str>, file: &str) -> bool {
+/// Whether a `COPY` or an `ADD` takes a file from the context with this name. It does not expand variables.
+fn copies(dockerfile: &str, context: Option<&str>, file: &str) -> bool {
     let lines = dockerfile.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let joined = Vec::from_iter(lines).join("\n").replace("\\\n", " ");
 
@@ -146,14 +206,13 @@ fn may_copy(dockerfile: &str, context: Option<&str>, file: &str) -> bool {
         // The last path is the destination.
         sources.pop();
         let from = flags.iter().find_map(|flag| flag.strip_prefix("--from="));
-        from == context && sources.iter().any(|source| may_cover(source, file))
+        from == context && sources.iter().any(|source| covers(source, file))
     })
 }
 
-fn may_cover(source: &str, file: &str) -> bool {
+fn covers(source: &str, file: &str) -> bool {
     let is_everything = source.split('/').all(|part| matches!(part, "" | "."));
-    // A variable can stand for any path.
-    is_everything || source.contains('$') || Ignore::parse(source).is_ok_and(|pattern| pattern.excludes(file))
+    is_everything || Ignore::parse(source).is_ok_and(|pattern| pattern.excludes(file))
 }
 
 #[cfg(test)]
@@ -179,23 +238,38 @@ secrets: {{key: {{file: backup.env}}}}"
     }
 
     #[test]
-    fn a_build_is_refused_until_its_ignore_file_has_the_password() {
+    fn a_builder_gets_its_own_rules_and_one_for_the_password() {
         let (_dir, loaded) = project("/cache");
         let write = |name: &str, text: &str| fs::write(loaded.dir.join(name), text).unwrap();
-        let is_refused = || loaded.passwords.refuse_build(&loaded.dir, "web", &loaded.builds["web"]).is_err();
+        let rules = |dialect| loaded.passwords.ignore_rules(dialect, &loaded.dir, "web", &loaded.builds["web"]).ok();
         let lacking = || lacking_ignore_files(&loaded.dir, "backup.env", loaded.builds.values());
+        let extended = |own: &str| Some(Some(format!("{own}\n/backup.env")));
 
         write("Dockerfile", "FROM a\nCOPY . .\n");
-        assert!(is_refused());
+        assert_eq!(rules(Dialect::Buildx), extended(""));
+        assert_eq!(rules(Dialect::LegacyDocker), None, "it takes no rules, so its build is refused");
         assert_eq!(lacking(), [".dockerignore", ".gitignore"]);
 
         write(".dockerignore", "*.env\n");
         write(".gitignore", "/backup.env\n");
-        assert!(!is_refused() && lacking().is_empty());
+        assert_eq!(
+            [Dialect::Buildx, Dialect::LegacyDocker, Dialect::Buildah].map(rules),
+            [Some(None), Some(None), Some(None)]
+        );
+        assert!(lacking().is_empty());
 
-        write("Dockerfile.dockerignore", "target\n");
-        assert!(is_refused());
+        write(".containerignore", "cache");
+        assert_eq!([Dialect::Buildx, Dialect::Buildah].map(rules), [Some(None), extended("cache")]);
+
+        write("Dockerfile.dockerignore", "target");
+        assert_eq!([Dialect::Buildx, Dialect::LegacyDocker].map(rules), [extended("target"), Some(None)]);
         assert_eq!(lacking(), ["Dockerfile.dockerignore"]);
+    }
+
+    #[test]
+    fn a_rule_matches_only_its_file() {
+        let ignore = Ignore::parse(&rule_for("#a*[1].env")).unwrap();
+        assert!(ignore.excludes("#a*[1].env") && !ignore.excludes("#ab1.env"));
     }
 
     #[test]
@@ -211,13 +285,14 @@ secrets: {{key: {{file: backup.env}}}}"
             ("COPY . .", true),
             ("add --chown=1 \\\n  # all\n  ./ /app", true),
             (r#"COPY ["a","*.env","/app/"]"#, true),
-            ("COPY $SOURCE /app", true),
+            ("COPY ${JAR_FILE} app.jar", false),
+            ("ADD https://a.test/$VERSION.tar /opt", false),
             ("COPY package*.json src .", false),
             ("COPY --from=build . .", false),
             ("RUN cp . /app", false),
         ] {
-            assert_eq!(may_copy(&format!("FROM a\n{line}\n"), None, "backup.env"), expected, "{line}");
+            assert_eq!(copies(&format!("FROM a\n{line}\n"), None, "backup.env"), expected, "{line}");
         }
-        assert!(may_copy("COPY --from=top deploy /app", Some("top"), "deploy/backup.env"));
+        assert!(copies("COPY --from=top deploy /app", Some("top"), "deploy/backup.env"));
     }
 }

@@ -10,6 +10,7 @@ use std::{env, fs, io};
 use rialto_protocol::compose::build::{Build, architecture, is_remote};
 
 use super::dialect::{self, Dialect};
+use crate::commands::deploy::passwords::{PasswordFiles, dockerfile_text};
 use crate::commands::deploy::paths::locate;
 use crate::commands::deploy::secrets;
 use crate::exit::{Exit, Failure};
@@ -100,6 +101,7 @@ impl Builder {
         service: &str,
         build: &Build,
         dir: &Path,
+        passwords: &PasswordFiles,
         name: &str,
         machine: Option<&str>,
     ) -> Result<LocalImage, Failure> {
@@ -118,7 +120,20 @@ impl Builder {
         let tag = self.dialect.is_docker().then(|| format!("{TEMPORARY}:{}", rialto_client::new_change().hex()));
         arguments.extend(tag.iter().map(|tag| OsString::from(format!("--tag={tag}"))));
         self.temporary_tags.extend(tag.clone());
-        if let Some(text) = &build.inline {
+
+        let mut dockerfile = build.inline.clone();
+        if let Some(rules) = passwords.ignore_rules(self.dialect, dir, service, build)? {
+            let file = scratch.path().join("Dockerfile.dockerignore");
+            fs::write(&file, rules)?;
+            // BuildKit has no option for the rules, but reads those that lie beside the Dockerfile.
+            if self.dialect == Dialect::Buildx {
+                dockerfile = dockerfile_text(dir, build);
+            } else {
+                arguments.extend(["--ignorefile".into(), file.into()]);
+            }
+        }
+
+        if let Some(text) = &dockerfile {
             fs::write(scratch.path().join("Dockerfile"), text)?;
             arguments.extend(["--file".into(), scratch.path().join("Dockerfile").into()]);
         } else if let Some(file) = &build.dockerfile {
