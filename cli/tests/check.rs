@@ -202,8 +202,25 @@ fn a_route_keeps_the_ports_of_other_protocols() {
     let file = |ports: &str| Project::of(&format!("services: {{my.web: {{image: a, ports: [{ports}]}}}}"));
     let mut project = file(&format!("'80:80', {ports}"));
     let first = project.patch("--host a.test --host a.test");
-    assert_eq!(first.services["my-web"].ports, file(ports).patch("").services["my-web"].ports);
+    let expected = file(&format!("'127.0.0.1::80', {ports}")).patch("");
+    assert_eq!(first.services["my-web"].ports, expected.services["my-web"].ports);
     assert_eq!((first.routes().count(), &project.patch("")), (1, &first));
+}
+
+#[test]
+fn port_80_keeps_an_entry_only_if_that_sets_the_variable() {
+    for (keys, first_target) in [
+        ("ports: ['80:8000']", 8000),
+        ("ports: ['80:8000', '2222:22']", 8000),
+        ("ports: ['80:8000', '2222:22'], environment: {PORT: 8000}", 22),
+    ] {
+        let mut project = Project::of(&format!("services: {{web: {{{READY}, {keys}}}}}"));
+        let first = project.patch("--host a.test");
+        let ports = &first.services["web"].ports;
+        assert_eq!(ports[0].container, first_target, "{keys}");
+        assert!(ports.iter().all(|port| port.host != Some(80)), "{keys}");
+        assert_eq!(project.patch(""), first);
+    }
 }
 
 #[test]

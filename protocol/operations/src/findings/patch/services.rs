@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use rialto_protocol::api::findings::{Finding, plain_ports, web_port};
+use rialto_protocol::model::port_variable::PORT;
 use rialto_protocol::model::route::Route;
 use rialto_protocol::model::{AppSpec, FailureAction, NetworkMode, PortSpec, ServiceSpec};
 use serde_json::json;
@@ -93,8 +94,7 @@ impl Writer<'_> {
     /// The ports of a service once it has the patch's `routes`. Notes each port of plain HTTP, whether it closes or not.
     fn ports_beside(&mut self, name: &str, routes: &[Route]) -> Vec<PortSpec> {
         let mut service = self.spec.services[name].clone();
-        // The proxy needs port 80 itself.
-        service.ports.retain(|port| !is_http(port));
+        free_http_port(&mut service);
         if routes.is_empty() || service.accepts(Finding::NO_HTTPS) {
             return service.ports;
         }
@@ -200,6 +200,21 @@ fn update_config(service: &ServiceSpec) -> String {
 
     let order = if service.may_overlap() && !is_exclusive { ", order: start-first" } else { "" };
     format!("  update_config: {{failure_action: rollback{order}}}  # undoes a bad release")
+}
+
+/// Leaves port 80 to the proxy.
+fn free_http_port(service: &mut ServiceSpec) {
+    // The first entry gives the task its `PORT`. Without it, a program that obeys the variable would leave the route's port.
+    let sets_variable = service.network_mode != NetworkMode::Host && !service.environment.contains_key(PORT);
+    if sets_variable
+        && let Some(first) = service.ports.first_mut()
+        && is_http(first)
+    {
+        first.host = None;
+        first.host_ip = Some(Ipv4Addr::LOCALHOST.into());
+    }
+
+    service.ports.retain(|port| !is_http(port));
 }
 
 fn is_http(port: &PortSpec) -> bool {
