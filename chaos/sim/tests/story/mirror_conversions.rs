@@ -89,6 +89,21 @@ fn a_conversion_restarts_only_the_tasks_that_mount_the_volume() {
     assert_eq!((cluster.running("shop"), cluster.starts("shop")), (3, 5));
 }
 
+#[test]
+fn a_conversion_does_not_wait_for_a_dependency_that_waits_for_it() {
+    let mut cluster = cluster(1, 3);
+    cluster.deploy("shop", vec![("web", db(&[("data", 0)]))]);
+    cluster.wait("the task runs", 10_000, |cluster| cluster.running("shop") == 1);
+    cluster.run(1_000);
+
+    let depends_on = [("setup".to_string(), Condition::ServiceStarted)].into();
+    let mut web = ServiceSpec { depends_on, ..db(&[("data", 2)]) };
+    web.environment.insert("RELEASE".into(), "2".into());
+    cluster.deploy("shop", vec![("setup", db(&[("data", 2)])), ("web", web)]);
+    cluster.run(60_000);
+    assert_eq!((cluster.running("shop"), cluster.starts("shop")), (2, 3));
+}
+
 /// Converts the volume of a running task. Returns the ID of the plain volume.
 fn converted(seed: u64, copies: u8) -> (TestCluster, VolumeId) {
     let mut cluster = cluster(seed, 3);

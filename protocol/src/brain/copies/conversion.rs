@@ -18,12 +18,12 @@ use super::users::{Cause, stop_users, unfinished_work, users_of};
 use super::{BUSY_MS, Copies, Demand, log, may_declare};
 use crate::action::Action;
 use crate::base::codec::encode;
-use crate::base::ids::{MoveId, VolumeId};
+use crate::base::ids::{MoveId, TaskId, VolumeId};
 use crate::brain::agent::{Agent, follows_dependencies};
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::rules::{self, CopyGroup};
-use crate::brain::volumes::{self, volume_limit};
+use crate::brain::volumes::{self, Ties, volume_limit};
 use crate::ledger::record::Kind;
 use crate::membership::State;
 use crate::model::copies::Fault;
@@ -309,7 +309,11 @@ impl Copies {
         let awaited = unfinished_work(env, &users).or_else(|| work.other_copies(env));
         let awaits_replicas = now_ms < attempt.since_ms + REPLICAS_MS && has_replicas_down(env, &users);
         // A task that stopped before its dependencies were updated would be down until they are.
-        let is_early = !is_asked && users.iter().any(|claim| follows_dependencies(env, &claim.task, claim.revision));
+        let can_wait = |claim: &Claim| {
+            follows_dependencies(env, &claim.task, claim.revision)
+                && !has_blocked_dependency(env, &claim.task, ties, &users)
+        };
+        let is_early = !is_asked && users.iter().copied().any(can_wait);
         let awaits_rollout = is_early && now_ms < attempt.since_ms + ROLLOUT_MS;
         let is_ready = awaited.is_none() && !awaits_replicas && !awaits_rollout;
 
@@ -567,6 +571,22 @@ impl Work<'_> {
         let kind = self.kind();
         self.log(env, &format!("did not become {kind}: {reason}; it stays as it is, and the next attempt is {when}"));
     }
+}
+
+/// Whether a task depends on a service that cannot start before the conversion ends, such as a migration on the same
+/// volume. A rollout would never reach the task then. `users` are the live claims among the `ties`.
+fn has_blocked_dependency(env: &Env, task: &TaskId, ties: &Ties, users: &[&Claim]) -> bool {
+    let Some(document) = env.state.documents().get(&task.app) else { return false };
+    let mut dependencies: BTreeSet<&String> = BTreeSet::new();
+    let mut left = vec![&task.service];
+    while let Some(name) = left.pop() {
+        let Some(service) = document.spec.services.get(name) else { continue };
+        left.extend(service.depends_on.keys().filter(|other| dependencies.insert(*other)));
+    }
+
+    let runs =
+        |other: &TaskId| users.iter().any(|claim| claim.task.app == other.app && claim.task.service == other.service);
+    ties.tasks.iter().any(|other| other.app == task.app && dependencies.contains(&other.service) && !runs(other))
 }
 
 /// Whether a replica of these tasks does not serve, apart from the tasks themselves.
