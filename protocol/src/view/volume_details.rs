@@ -66,6 +66,7 @@ impl View<'_> {
             Some(Blocker::Damaged) => Some("the mirror is damaged"),
             Some(Blocker::Unverified) => Some("no scrub has verified the mirror"),
             Some(Blocker::Snapshots) => Some("it has snapshots that a user took"),
+            Some(Blocker::Restore) => Some("a restore or its undo may need it"),
             None => None,
         };
         Some(build!(VolumeDeletion { at: leftover.deletes_at.map(rfc3339), blocker: blocker.map(String::from) }))

@@ -174,6 +174,10 @@ fn the_plain_volume_stays_while_anything_is_wrong() {
     cluster.world.alter_copy(other, mirror, |report| report.scrub.damaged = 0);
     expect_blocker(&mut cluster, "snapshots");
 
+    let replaced = Snapshot::new(2, cluster.world.wall_ms(), Origin::Restore);
+    cluster.world.report_snapshots(machine, plain, SnapshotRecord::new(vec![replaced], None));
+    expect_blocker(&mut cluster, "a restore");
+
     cluster.world.crash(other, true);
     cluster.world.report_snapshots(machine, plain, SnapshotRecord::default());
     expect_blocker(&mut cluster, "not healthy");

@@ -37,6 +37,8 @@ pub(crate) enum Blocker {
     Unverified,
     /// A user has taken snapshots of the plain volume, which the mirror lacks.
     Snapshots,
+    /// A restore is replacing the mirror's data, or can still be undone from the plain volume.
+    Restore,
 }
 
 /// What keeps `machine` from deleting a plain volume, apart from the time.
@@ -56,8 +58,14 @@ pub(crate) fn deletion_blocker(env: &Env, machine: &PeerId, plain: &Volume, left
     }
 
     let snapshots = env.state.index().volumes.snapshots.get(&(plain.id, *machine));
-    let is_wanted = snapshots.is_some_and(|record| record.snapshots.iter().any(|one| one.origin == Origin::Request));
-    is_wanted.then_some(Blocker::Snapshots)
+    if snapshots.is_some_and(|record| record.snapshots.iter().any(|one| one.origin == Origin::Request)) {
+        return Some(Blocker::Snapshots);
+    }
+
+    // A restore may read a snapshot of the plain volume. The data that an earlier one has replaced lapses by itself.
+    let is_restoring = env.state.index().restore_with_volume(&plain.name).is_some();
+    let has_undo = snapshots.is_some_and(|record| !record.replaced.is_empty());
+    (is_restoring || has_undo).then_some(Blocker::Restore)
 }
 
 /// The copies that are in sync, and that both this peer and the primary can reach.
@@ -91,7 +99,7 @@ impl Copies {
                     self.log_leftover(env, &plain, "keeps its data from before the conversion, as that mirror is gone");
                 }
                 Some(Blocker::Unverified) => request_scrub(env, &leftover),
-                Some(Blocker::Degraded | Blocker::Damaged | Blocker::Snapshots) => {}
+                Some(Blocker::Degraded | Blocker::Damaged | Blocker::Snapshots | Blocker::Restore) => {}
                 None => {
                     let since_ms = unblocked.get(&id).copied().unwrap_or(env.cx.now().ms);
                     self.unblocked_leftovers.insert(id, since_ms);

@@ -50,7 +50,8 @@ impl Plan {
             }
             if volume.options.copies > 1 {
                 self.notes.push(format!(
-                    "the plain data of volume {name} is deleted {LEFTOVER_HOURS} hours after its mirror has been verified"
+                    "the plain data of volume {name} is deleted with its scheduled snapshots, {LEFTOVER_HOURS} hours after \
+                     its mirror has been verified"
                 ));
             }
         }
