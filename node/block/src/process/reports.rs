@@ -84,6 +84,7 @@ fn have_amounts_moved(old: &CopyReport, new: &CopyReport) -> bool {
     let differ = |old: u64, now: u64| old.abs_diff(now) >= (old / 16).min(new.size / 100).max(BYTES_MIN);
     let matters = |old: u8, now: u8| old != now && old.max(now) >= WATCHED_PERCENT;
     differ(old.used, new.used)
+        || differ(old.room.bytes, new.room.bytes)
         || matters(old.room.bytes_percent, new.room.bytes_percent)
         || matters(old.room.inodes_percent, new.room.inodes_percent)
         || old.snapshots.iter().zip(&new.snapshots).any(|(old, new)| differ(old.bytes, new.bytes))
@@ -120,6 +121,8 @@ mod tests {
             reports.room.inodes_percent = percent;
             assert_eq!(reports.take(after(at)).is_some(), is_due, "{percent}% of the inodes after {at} pauses");
         }
+        reports.room.bytes += 1 << 30;
+        assert!(reports.take(after(6)).is_some(), "the file system has grown");
         reports.forget_sent();
         assert!(reports.take(after(9)).is_some());
     }
