@@ -261,7 +261,8 @@ impl View<'_> {
                     "as soon as possible".into()
                 };
                 let problem = format!("was not converted: {reason}; the next attempt is {when}");
-                all.push(self.of_mirror(Finding::VOLUME_DEGRADED, &volume.name, &problem));
+                let finding = self.of_mirror(Finding::VOLUME_DEGRADED, &volume.name, &problem);
+                all.push(finding.cured_by("remove that cause before the next attempt"));
             }
         }
         all
