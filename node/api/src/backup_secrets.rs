@@ -131,7 +131,8 @@ async fn run(
     let mut is_complete = skipped.is_empty();
     for repository in rotation.repositories().await? {
         let location = &repository.location;
-        if skipped.contains(location) {
+        // The other secret may have the old password, whose key must then stay.
+        if repository.has_other_secret || skipped.contains(location) {
             continue;
         }
         match rotation.remove_old_keys(&repository).await {

@@ -88,10 +88,7 @@ impl Rotation {
     /// The repositories that use the secret now. A backup may create one at any time.
     pub async fn repositories(&self) -> Result<Vec<Repository>, Problem> {
         let name = self.secret.clone();
-        let mut all = self.scoped.read(move |view| view.repositories_of_secret(&name)).await?;
-        // The other secret may have the same password, whose key must then stay.
-        all.retain(|repository| !repository.has_other_secret);
-        Ok(all)
+        self.scoped.read(move |view| view.repositories_of_secret(&name)).await
     }
 
     /// Makes the new password open a repository. Returns whether the repository exists.
