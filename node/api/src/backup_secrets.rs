@@ -76,7 +76,7 @@ pub async fn rotate(
     // Older peers do not tell whether they have the new secret.
     let feature = "the rotation of a password".into();
     api.handle.request(Request::RequireProtocol { protocol: PROTOCOL_V6, feature }).await?;
-    let rotation = Rotation::begin(&Scoped::new(&api.context, api.namespace()), &name, value).await?;
+    let rotation = Rotation::begin(&Scoped::new(&api.context, api.namespace()), &name, value, force).await?;
 
     let (lines, response) = Lines::open();
     background::spawn(async move {

@@ -11,6 +11,9 @@ use crate::model::namespace::qualify;
 use crate::model::protection::BackupPolicy;
 use crate::model::secret::SETTING_PREFIX;
 
+/// How long a rotation delays the backups that try its new value. One that has left a repository out never ends.
+const ROTATION_MS: u64 = 10 * 60_000;
+
 /// A restic repository that a secret opens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repository {
@@ -179,7 +182,8 @@ impl View<'_> {
     }
 
     pub(super) fn is_rotating(&self, secret: &str) -> bool {
-        self.brain.index().secrets.get(&self.rotation_secret(secret)).is_some()
+        let passwords = self.brain.index().secrets.get(&self.rotation_secret(secret));
+        passwords.is_some_and(|passwords| self.cluster_time().abs_diff(passwords.at) < ROTATION_MS)
     }
 
     /// A target with the present version of a secret of this namespace.

@@ -45,8 +45,9 @@ pub struct Rotation {
 }
 
 impl Rotation {
-    /// Validates the new value of a secret, and records the passwords. It changes no repository.
-    pub async fn begin(scoped: &Scoped, secret: &str, value: Vec<u8>) -> Result<Self, Problem> {
+    /// Validates the new value of a secret, and records the passwords. It changes no repository. With `force`, it
+    /// forgets the oldest password if there are too many.
+    pub async fn begin(scoped: &Scoped, secret: &str, value: Vec<u8>, force: bool) -> Result<Self, Problem> {
         let name = secret.to_string();
         let found = scoped.read(move |view| (view.rotation_secret(&name), view.repositories_of_secret(&name)));
         let (list_name, repositories) = found.await?;
@@ -69,14 +70,18 @@ impl Rotation {
         let mut retired: Vec<String> = listed.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
         let old = Credentials::parse(&old).unwrap_or_default();
         for known in old.password().into_iter().chain([password.as_str()]) {
-            if !retired.iter().any(|other| other == known) {
-                retired.push(known.into());
-            }
+            retired.retain(|other| other != known);
+            retired.push(known.into());
         }
-        if retired.len() > PASSWORDS_MAX {
+        if retired.len() > PASSWORDS_MAX && !force {
             let problem = conflict(format!("secret {secret} has too many unfinished rotations"));
-            return Err(problem.hint("finish one of them, by repeating it with its file"));
+            let hint =
+                "finish one of them, by repeating it with its file, or add --force to forget the oldest password";
+            return Err(problem.hint(hint));
         }
+        // No rotation ends while a repository is gone for good.
+        retired.drain(..retired.len().saturating_sub(PASSWORDS_MAX));
+
         let json = serde_json::json!(retired).to_string().into_bytes();
         scoped.secrets.put(list_name.clone(), Some(json.clone())).await?;
 
