@@ -1,6 +1,8 @@
 //! `/v1/namespaces`: lists, creates, changes and removes namespaces.
 
 use axum::Json;
+use rialto_node_workers::Scoped;
+use rialto_node_workers::volume_backups::trial;
 use rialto_protocol::api::{Envelope, ErrorCode, NamespaceBody, Namespaces};
 use rialto_protocol::event::Request;
 use rialto_protocol::model::namespace::{Namespace, namespace_fault};
@@ -60,8 +62,15 @@ pub async fn remove(
 
 async fn store(api: &Shared, before: Namespace, body: &NamespaceBody) -> Result<Json<Envelope<Namespace>>, Problem> {
     let was_hard = before.quota.hard;
+    let former_backup = before.backup.clone();
     let namespace = body.apply(before).map_err(|(field, message)| Problem::invalid(message).at(field))?;
     let name = namespace.name.clone();
+    if let Some(policy) = &namespace.backup
+        && namespace.backup != former_backup
+    {
+        trial::check_default(&Scoped::new(&api.context, &name), policy).await?;
+    }
+
     let softens = was_hard && !namespace.quota.hard;
     hard_limits::set(api, &namespace, body).await?;
     api.request(Request::SetNamespace(namespace)).await?;

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::findings::is_lasting;
 use super::{Reach, View};
-use crate::model::AppSpec;
 use crate::model::backup_record::{AppRepository, BackupAccess, Success};
 use crate::model::backup_target::Target;
 use crate::model::namespace::qualify;
 use crate::model::protection::BackupPolicy;
 use crate::model::secret::SETTING_PREFIX;
+use crate::model::volume::Named;
+use crate::model::{AppSpec, ServiceSpec};
 
 /// How long a rotation delays the backups that try its new value. One that has left a repository out never ends.
 const ROTATION_MS: u64 = 10 * 60_000;
@@ -27,14 +28,14 @@ pub struct Repository {
     pub has_other_secret: bool,
 }
 
-/// A volume of a spec that gets backups.
+/// A target and a secret that some volumes would get.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupUse {
     pub target: Target,
     /// The name of the secret in the namespace.
     pub secret: String,
-    /// The volume's repository, if it has backups that another secret has opened so far.
-    pub taken_over: Option<Repository>,
+    /// Their repositories with backups that another secret has opened so far.
+    pub taken_over: Vec<Repository>,
 }
 
 impl Repository {
@@ -151,21 +152,20 @@ impl View<'_> {
     pub fn backup_uses(&self, app: &str, spec: &AppSpec) -> Vec<BackupUse> {
         let default = self.namespace(self.namespace).and_then(|namespace| namespace.backup.as_ref());
         let mut all = Vec::new();
-        for service in spec.services.values() {
+        for (service_name, service) in &spec.services {
             for mount in &service.container.mounts.volumes {
-                let Some(volume) = mount.name.as_ref().map(|name| name.of(app)) else { continue };
+                let Some(named) = &mount.name else { continue };
                 let options = service.options().volume(&mount.path);
                 let Some(policy) = BackupPolicy::effective(options.backup.as_ref(), default) else { continue };
                 let (Ok(target), Some(secret)) = (Target::parse(&policy.to), policy.secret) else { continue };
                 let secret = secret.of(app);
 
                 // Without settings of its own, a shared volume may have those of another app.
-                let source = if options.backup.is_some() { self.backup_source(&volume) } else { None };
-                let taken_over = source
-                    .filter(|source| source.last.is_some() && source.target == target && source.secret != secret)
-                    .map(|source| {
-                        Repository::new(source.target, &qualify(self.namespace, &volume), source.machine, true)
-                    });
+                let is_decided = options.backup.is_some() || matches!(named, Named::Own(_));
+                let volumes =
+                    if is_decided { self.volumes_named(app, service_name, service, named) } else { Vec::new() };
+                let taken_over =
+                    volumes.iter().filter_map(|volume| self.taken_over(volume, &target, &secret)).collect();
                 let backup = BackupUse { target, secret, taken_over };
                 if !all.contains(&backup) {
                     all.push(backup);
@@ -173,6 +173,45 @@ impl View<'_> {
             }
         }
         all
+    }
+
+    /// The backups that the volumes without settings of their own would get if this namespace had that default.
+    pub fn default_backup_use(&self, policy: &BackupPolicy) -> Option<BackupUse> {
+        let target = Target::parse(&policy.to).ok()?;
+        let secret = policy.secret.as_ref()?.name().to_string();
+
+        let mut taken_over = Vec::new();
+        for record in self.brain.index().volumes.backups.iter() {
+            let Some(volume) = self.local_name(&record.name) else { continue };
+            let declared = self.brain.state().declared_volume(&record.name).unwrap_or_default();
+            let effective = BackupPolicy::effective(declared.options.backup.as_ref(), Some(policy));
+            if effective.is_some_and(|effective| effective.to == policy.to && effective.secret == policy.secret) {
+                taken_over.extend(self.taken_over(volume, &target, &secret));
+            }
+        }
+        Some(BackupUse { target, secret, taken_over })
+    }
+
+    /// The volumes for which a name in a service stands.
+    fn volumes_named(&self, app: &str, service_name: &str, service: &ServiceSpec, named: &Named) -> Vec<String> {
+        if !named.is_template() {
+            return vec![named.of(app)];
+        }
+
+        let state = self.brain.state();
+        let Some(id) = state.app_named(self.namespace, app) else { return Vec::new() };
+        let mut volumes = self.volumes_of_app(app);
+        volumes.retain(|volume| state.is_named((id, service_name, service), named, &qualify(self.namespace, volume)));
+        volumes
+    }
+
+    /// A volume's repository at a target, if it has backups that another secret has opened so far.
+    fn taken_over(&self, volume: &str, target: &Target, secret: &str) -> Option<Repository> {
+        let source = self.backup_source(volume)?;
+        if source.last.is_none() || source.target != *target || source.secret == secret {
+            return None;
+        }
+        Some(Repository::new(source.target, &qualify(self.namespace, volume), source.machine, true))
     }
 
     /// The stored name of the secret that holds the passwords of a rotation, until that has ended.

@@ -148,6 +148,11 @@ fn a_backup_and_a_drill_prove_nothing_about_another_secret_or_target() {
     assert_eq!(found, [(below("data"), true), (below("_app"), false)]);
     assert_eq!(cluster.view(1).repositories_of_secret("other"), []);
 
+    let mut policy = cluster.view(1).namespace("default").unwrap().backup.clone().unwrap();
+    assert_eq!(cluster.view(1).default_backup_use(&policy).unwrap().taken_over, []);
+    policy.secret = Some(Named::Shared { name: "other".into(), external: true });
+    assert_eq!(cluster.view(1).default_backup_use(&policy).unwrap().taken_over, repositories[..1]);
+
     let changes: [fn(&mut TestCluster); 2] = [set_secret, |cluster| set_default(cluster, "s3:example.com/second")];
     for change in changes {
         change(&mut cluster);

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use rialto_node_base::background::spawn_blocking;
 use rialto_node_images::LookupError;
 use rialto_protocol::api::{ErrorCode, listed};
 use rialto_protocol::model::app::registry_of;
@@ -52,23 +51,12 @@ impl Shared {
             .hint("check the name and the tag, or push or import the image first"))
     }
 
-    /// Checks the registry images of the revision whose ID starts with `to`, if no machine has them. The brain checks
-    /// the other images, and reports an unknown revision.
-    pub async fn check_rollback_images(&self, app: &str, to: &str) -> Result<(), Problem> {
-        let (app, to) = (app.to_owned(), to.to_owned());
-        let found = self.read(move |view| {
-            let rows = view.history(&app, true)?.revisions;
-            let row = rows.iter().find(|row| row.revision.starts_with(&to))?;
-            Some((view.stored_revision(&app, &row.revision)?, view.app_spec(&app)))
-        });
-        let Some((revision, current)) = found.await? else { return Ok(()) };
-        let permit = self.pools.histories.take(self.namespace()).await;
-        let loaded = spawn_blocking(move || {
-            let _permit = permit;
-            revision.specs()
-        });
-        let Ok(Some((_, spec))) = loaded.await else { return Ok(()) };
+    /// Checks the registry images of the revision that a rollback brings back, if no machine has them. The brain checks
+    /// the other images.
+    pub async fn check_rollback_images(&self, app: &str, spec: AppSpec) -> Result<(), Problem> {
+        let app = app.to_owned();
         let absent = self.read(move |view| {
+            let current = view.app_spec(&app);
             let pinned = spec.services.iter().filter_map(|(name, service)| {
                 let (image, digest) = (&service.image, service.image_digest.as_ref()?);
                 let now = current.as_ref().and_then(|current| current.services.get(name));

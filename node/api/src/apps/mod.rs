@@ -30,6 +30,7 @@ pub mod validate;
 use std::collections::BTreeSet;
 
 use axum::Json;
+use rialto_node_base::background::spawn_blocking;
 use rialto_protocol::api::credentials::masked_conflict;
 use rialto_protocol::api::{
     App, AppList, CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, RollbackBody, ScaleBody, TaskRow, Tasks,
@@ -257,8 +258,31 @@ pub async fn rollback(
         return Err(Problem::invalid("a revision must be the first 4 to 32 hexadecimal digits of its id").at("to"));
     }
     let change = change_id(&change)?;
-    api.check_rollback_images(&app, &to.to_ascii_lowercase()).await?;
+    // The brain reports an unknown revision.
+    if let Some(spec) = spec_of_revision(&api, &app, &to.to_ascii_lowercase()).await? {
+        crate::backup_secrets::check_deploy(&api, &app, &spec, &Secrets::new()).await?;
+        api.check_rollback_images(&app, spec).await?;
+    }
     api.change(Request::Rollback { change, author: api.user(), app, to: to.to_ascii_lowercase() }).await
+}
+
+/// The spec of the revision whose ID starts with `to`, if this peer can read it.
+async fn spec_of_revision(api: &Shared, app: &str, to: &str) -> Result<Option<AppSpec>, Problem> {
+    let app = app.to_owned();
+    let to = to.to_owned();
+    let found = api.read(move |view| {
+        let rows = view.history(&app, true)?.revisions;
+        let row = rows.iter().find(|row| row.revision.starts_with(&to))?;
+        view.stored_revision(&app, &row.revision)
+    });
+    let Some(revision) = found.await? else { return Ok(None) };
+
+    let permit = api.pools.histories.take(api.namespace()).await;
+    let loaded = spawn_blocking(move || {
+        let _permit = permit;
+        revision.specs()
+    });
+    Ok(loaded.await.ok().flatten().map(|(_, spec)| spec))
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -14,7 +14,8 @@ use rialto_node_backups::restic::{Cause, Credentials, Restic, Target};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::namespace::{cli_for, qualify};
-use rialto_protocol::view::Repository;
+use rialto_protocol::model::protection::BackupPolicy;
+use rialto_protocol::view::{BackupUse, Repository};
 use rialto_recovery::secrets::PLACE_FORCE;
 use tokio::time::timeout;
 
@@ -25,6 +26,8 @@ use crate::http::error::Problem;
 
 /// How long all trials of one request may take. Clients wait a little longer.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(280);
+/// The same for secrets that keep their values. Clients do not wait longer for such a request than for any other.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of repositories that are tried at once.
 const TRIALS_MAX: usize = 3;
 
@@ -62,18 +65,22 @@ pub async fn check_deploy(
     spec: &AppSpec,
     secrets: &[(String, Vec<u8>)],
 ) -> Result<Vec<String>, Problem> {
+    // Most short runs have neither, and must not pay for a look at the cluster.
+    if secrets.is_empty() && spec.services.values().all(|service| service.container.mounts.volumes.is_empty()) {
+        return Ok(Vec::new());
+    }
+
     let (app, spec) = (app.to_string(), spec.clone());
     let uses = scoped.read(move |view| view.backup_uses(&app, &spec)).await?;
-
     let mut warnings = BTreeSet::new();
-    let mut takeovers = Vec::new();
+    let mut valid = Vec::new();
     for backup in &uses {
         let given = secrets.iter().find(|(name, _)| *name == backup.secret).map(|(_, value)| value.clone());
         let is_given = given.is_some();
         let value = if is_given { given } else { present_value(scoped, &backup.secret).await };
         let Some(value) = value else { continue };
         match validate(&backup.secret, &value, [&backup.target]) {
-            Ok(credentials) => takeovers.extend(backup.taken_over.as_ref().map(|taken| (backup, taken, credentials))),
+            Ok(credentials) => valid.push((backup, credentials)),
             Err(problem) if is_given => return Err(problem),
             Err(problem) => {
                 warnings.insert(format!("backups will fail: {}", problem.body().message));
@@ -87,18 +94,43 @@ pub async fn check_deploy(
             let targets: Vec<Target> = own.map(|backup| backup.target.clone()).collect();
             try_change(scoped, name, value, &targets).await?;
         }
-        // The old secret stays in the cluster, so only a certain failure refuses the new one.
-        for (backup, repository, credentials) in &takeovers {
-            if matches!(attempt(scoped, repository, credentials).await, Outcome::WrongPassword) {
-                let message = format!("secret {} has the wrong password for {}", backup.secret, repository.location);
-                let hint = "give it the password of those backups, or choose another backup target";
-                return Err(Problem::new(ErrorCode::Conflict, message).hint(hint));
+        Ok(())
+    };
+    in_time(scoped, "NAME", trials).await?;
+    try_takeovers(scoped, &valid).await?;
+    Ok(warnings.into_iter().collect())
+}
+
+/// Fails if a new default backup for the namespace names a secret with the wrong password for existing backups.
+pub async fn check_default(scoped: &Scoped, policy: &BackupPolicy) -> Result<(), Problem> {
+    let policy = policy.clone();
+    let Some(backup) = scoped.read(move |view| view.default_backup_use(&policy)).await? else { return Ok(()) };
+    let Some(value) = present_value(scoped, &backup.secret).await else { return Ok(()) };
+    if backup.taken_over.is_empty() {
+        return Ok(());
+    }
+
+    let credentials = validate(&backup.secret, &value, [&backup.target])?;
+    try_takeovers(scoped, &[(&backup, credentials)]).await
+}
+
+/// Tries secrets on the repositories that others have opened so far. Those others stay in the cluster, and a backup
+/// follows at once, so only a certain failure is an error.
+async fn try_takeovers(scoped: &Scoped, uses: &[(&BackupUse, Credentials)]) -> Result<(), Problem> {
+    let trials = async {
+        for (backup, credentials) in uses {
+            for repository in &backup.taken_over {
+                if matches!(attempt(scoped, repository, credentials).await, Outcome::WrongPassword) {
+                    let message =
+                        format!("secret {} has the wrong password for {}", backup.secret, repository.location);
+                    let hint = "give it the password of those backups, or choose another backup target";
+                    return Err(Problem::new(ErrorCode::Conflict, message).hint(hint));
+                }
             }
         }
         Ok(())
     };
-    in_time(scoped, "NAME", trials).await?;
-    Ok(warnings.into_iter().collect())
+    timeout(TAKEOVER_TIMEOUT, Box::pin(trials)).await.unwrap_or(Ok(()))
 }
 
 async fn in_time(
