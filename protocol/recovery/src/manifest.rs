@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rialto_data::model::AppSpec;
+use rialto_data::model::backup_target::Target;
 use rialto_data::model::volume::{Content, Named, name_fault, whole_name_fault};
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +41,26 @@ struct Versioned {
 impl Manifest {
     pub fn new(revision: String, spec: AppSpec) -> Self {
         Self { format: FORMAT, revision, spec, ..Self::default() }
+    }
+
+    /// The app's own secret that has written this backup to `target`, by its name without the app. The repository of an
+    /// app uses the settings of its first volume.
+    #[doc(hidden)]
+    pub fn repository_secret(&self, app: &str, target: &Target) -> Option<&str> {
+        let first = self.volumes.keys().next()?;
+        let is_first = |named: &Named| {
+            let name = named.of(app);
+            name.split_once("{{").map_or(*first == name, |(stem, _)| first.starts_with(stem))
+        };
+        let mut volumes = self.spec.services.values().flat_map(|service| service.volumes_with_options());
+        let (_, options) = volumes.find(|&(named, _)| is_first(named))?;
+
+        let policy = options.backup.as_ref()?;
+        let is_there = policy.to.is_empty() || Target::parse(&policy.to).is_ok_and(|to| to == *target);
+        match &policy.secret {
+            Some(Named::Own(name)) if is_there => Some(name),
+            _ => None,
+        }
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -117,6 +138,13 @@ mod tests {
         assert!(Manifest::decode(&manifest.encode()).unwrap() == manifest);
         let listed = Manifest::from_tags(&manifest.tags());
         assert_eq!((listed.revision, listed.volumes), (manifest.revision, manifest.volumes));
+    }
+
+    #[test]
+    fn only_the_target_of_the_settings_was_opened_with_their_secret() {
+        let manifest = Manifest::decode(FORMAT_1).unwrap();
+        assert_eq!(manifest.repository_secret("shop", &Target::parse("/mnt/nas").unwrap()), Some("backup"));
+        assert_eq!(manifest.repository_secret("shop", &Target::parse("/mnt/copy").unwrap()), None);
     }
 
     #[test]

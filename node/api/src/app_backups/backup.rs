@@ -187,19 +187,18 @@ async fn save_volumes(
     Ok(saved)
 }
 
-/// Opens the repository of an app for reading.
-pub(super) async fn open(api: &Shared, app: &str, place: BackupPlace) -> Result<Manifests, Problem> {
-    let place = match (place.target, place.secret) {
-        (Some(target), Some(secret)) => volume_backups::parse_place(&(target, secret))?,
+/// The target of an app's repository, and the name of its secret.
+pub(super) async fn locate(api: &Shared, app: &str, place: BackupPlace) -> Result<(Target, String), Problem> {
+    match (place.target, place.secret) {
+        (Some(target), Some(secret)) => volume_backups::parse_place(&(target, secret)),
         (None, None) => {
             let asked = app.to_string();
             let unknown = Problem::new(ErrorCode::NotFound, format!("the cluster knows no backup target of {app}"));
             let hint = "check the name, or name the target with --target and --secret";
-            api.read(move |view| view.app_backup_place(&asked)).await?.ok_or(unknown.hint(hint))?
+            api.read(move |view| view.app_backup_place(&asked)).await?.ok_or(unknown.hint(hint))
         }
-        _ => return Err(Problem::invalid("a target needs its secret, and a secret its target")),
-    };
-    Manifests::open(&scoped(api), app, place, false).await
+        _ => Err(Problem::invalid("a target needs its secret, and a secret its target")),
+    }
 }
 
 /// `GET /v1/apps/{app}/backups`.
@@ -211,7 +210,8 @@ pub async fn list(
     check_app_name(&app)?;
     let _permit = api.follower()?;
     let named = place.target.clone().zip(place.secret.clone());
-    let manifests = open(&api, &app, place).await?;
+    let place = locate(&api, &app, place).await?;
+    let manifests = Manifests::open(&scoped(&api), &app, place, false).await?;
     let inventory = manifests.inventory().await?;
     let mut list = AppBackups::default();
     list.repository = manifests.repository.to_string();

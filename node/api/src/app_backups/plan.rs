@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::try_join_all;
 use rialto_node_base::background::spawn_blocking;
+use rialto_node_workers::volume_backups::manifests::Manifests;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::model::AppSpec;
@@ -17,7 +18,7 @@ use rialto_recovery::api::{BackupPlace, LATEST, Source, VOLUMES, VOLUMES_MAX};
 use rialto_recovery::manifest::own_secrets;
 
 use super::steps::conflict;
-use super::{Audience, backup, prefixed};
+use super::{Audience, backup, prefixed, scoped};
 use crate::apps::admission::{Secrets, sizes};
 use crate::apps::no_such_app;
 use crate::apps::resolve::Lookups;
@@ -115,16 +116,26 @@ impl Plan {
 
     async fn of_backup(api: &Shared, app: &str, id: &str, place: BackupPlace) -> Result<Self, Problem> {
         let named = place.target.clone().zip(place.secret.clone());
-        let (backup, manifest) = backup::open(api, app, place).await?.read(id).await?;
+        let (target, secret) = backup::locate(api, app, place).await?;
+        let place = (target.clone(), secret.clone());
+        let (backup, manifest) = Manifests::open(&scoped(api), app, place, false).await?.read(id).await?;
         let from = backup.short_id();
         let damaged = || conflict(format!("backup {from} is damaged"));
         if manifest.spec.single_run || manifest.spec.drill_mark().is_some() {
             return Err(damaged());
         }
+
         let mut secrets = BTreeMap::new();
-        for (name, value) in manifest.secrets {
-            secrets.insert(name, STANDARD.decode(value).map_err(|_| damaged())?);
+        for (name, value) in &manifest.secrets {
+            secrets.insert(name.clone(), STANDARD.decode(value).map_err(|_| damaged())?);
         }
+        // The password may have been rotated since the backup. The value that has just opened it is known to work.
+        if let Some(name) = manifest.repository_secret(app, &target)
+            && let Some(value) = api.secrets.read(qualify(api.namespace(), &secret)).await?
+        {
+            secrets.insert(name.into(), value);
+        }
+
         let summary = format!("backup {from} of {}, with its revision", rfc3339(backup.at));
         let volumes = manifest.volumes;
         Ok(Self {
