@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::findings::is_lasting;
-use super::{Reach, View};
+use super::{BackupSource, Reach, View};
 use crate::model::backup_record::{AppRepository, BackupAccess, Success};
 use crate::model::backup_target::Target;
 use crate::model::namespace::qualify;
@@ -228,7 +228,12 @@ impl View<'_> {
     /// A target with the present version of a secret of this namespace.
     pub(super) fn backup_access(&self, target: &Target, secret: &str) -> BackupAccess {
         let set = self.brain.index().secrets.get(&qualify(self.namespace, secret));
-        BackupAccess { to: target.to_string(), secret: secret.into(), version: set.map_or(0, |set| set.at) }
+        BackupAccess {
+            to: target.to_string(),
+            secret: secret.into(),
+            version: set.map_or(0, |set| set.at),
+            is_local: false,
+        }
     }
 
     /// Whether the last backup of a volume has shown that `access` works.
@@ -249,7 +254,11 @@ impl View<'_> {
     /// The targets and secrets from which a drill of an app of this namespace would read.
     pub fn drill_sources(&self, app: &str) -> BTreeSet<BackupAccess> {
         let sources = self.volumes_of_app(app).into_iter().filter_map(|volume| self.backup_source(&volume));
-        sources.map(|source| self.backup_access(&source.target, &source.secret)).collect()
+        let access = |source: BackupSource| BackupAccess {
+            is_local: source.target.directory().is_some() && self.drill_reader(&source) == Ok(None),
+            ..self.backup_access(&source.target, &source.secret)
+        };
+        sources.map(access).collect()
     }
 
     /// The targets and secrets of the next backups of an app's volumes.

@@ -49,8 +49,10 @@ struct History {
     failed: Option<(u64, String)>,
     running_on: Option<PeerId>,
     latest: Option<DrillRun>,
-    /// Whether a target or a secret has changed since the drill that passed.
+    /// Whether the drill that passed no longer counts. A target or a secret has changed, or it `was_local`.
     is_outdated: bool,
+    /// Whether that drill read a directory on the machine that wrote to it, and another machine could read it now.
+    was_local: bool,
 }
 
 impl View<'_> {
@@ -85,12 +87,20 @@ impl View<'_> {
         }
 
         if let Some((began, _)) = history.passed {
-            let is_proved = |access: &BackupAccess| match &proved {
-                Some(proved) => proved.contains(access),
-                None => !self.was_set_since(access, began),
-            };
-            history.is_outdated =
-                !self.in_namespace(&app.namespace).backup_destinations(&app.name).iter().all(is_proved);
+            let view = self.in_namespace(&app.namespace);
+            let local = |access: &BackupAccess| BackupAccess { is_local: true, ..access.clone() };
+            let mut unproved = view.backup_destinations(&app.name);
+            unproved.retain(|access| match &proved {
+                // The directory may be on its machine's own disk, so another machine must read it as soon as one can.
+                Some(proved) if proved.contains(&local(access)) => {
+                    !view.drill_sources(&app.name).contains(&local(access))
+                }
+                Some(proved) => !proved.contains(access),
+                None => self.was_set_since(access, began),
+            });
+            history.is_outdated = !unproved.is_empty();
+            history.was_local =
+                proved.is_some_and(|proved| unproved.iter().any(|access| proved.contains(&local(access))));
         }
         history
     }
@@ -133,7 +143,7 @@ impl View<'_> {
     fn status_of_drills(&self, app: &AppId, spec: &AppSpec) -> Option<DrillStatus> {
         let history = self.drill_history(app);
         let next_at = self.next_drill(app, spec, &history);
-        let History { passed, failed, running_on, latest, is_outdated } = history;
+        let History { passed, failed, running_on, latest, is_outdated, .. } = history;
         let last_result_at = passed.map(|(at, _)| at).max(failed.as_ref().map(|(at, _)| *at));
         let is_reported = last_result_at.is_some() || running_on.is_some() || latest.is_some();
         if spec.drill_schedules().next().is_none() && !is_reported {
@@ -186,9 +196,11 @@ impl View<'_> {
             if is_settled || !self.in_namespace(namespace).volumes_of_app(name).iter().any(is_saved) {
                 continue;
             }
+            let history = self.drill_history(app);
             let since = match age_ms {
                 Some(ms) => format!("for {} days", ms / DAY_MS),
-                None if self.drill_history(app).is_outdated => "since its backup target or secret changed".into(),
+                None if history.was_local => "through another machine than the one that took its backups".into(),
+                None if history.is_outdated => "since its backup target or secret changed".into(),
                 None => "yet".into(),
             };
             let text = format!("no drill has restored {name} {since}");

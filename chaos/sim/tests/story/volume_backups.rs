@@ -3,6 +3,7 @@
 use rialto_protocol::base::ids::{KeyId, VolumeId};
 use rialto_protocol::effect::{Reply, RequestError};
 use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::model::Executor;
 use rialto_protocol::model::access::Scope;
 use rialto_protocol::model::backup_record::{BackupEvent, StoredBackup};
 use rialto_protocol::model::drill::DrillReport;
@@ -167,4 +168,28 @@ fn a_backup_and_a_drill_prove_nothing_about_another_secret_or_target() {
 
     drill(&mut cluster, set_secret);
     assert!(!is_proved(&cluster), "the drill has used the earlier value");
+}
+
+#[test]
+fn a_drill_that_read_a_directory_on_its_writer_counts_only_until_another_machine_can() {
+    let mut cluster = deployed(2, "volumes: ['data:/data']", "data: {}");
+    let is_proved = |cluster: &TestCluster| cluster.view(0).drill_status("shop").unwrap().restored_at.is_some();
+    let other = 1 - home(&cluster);
+    let restart_other = |cluster: &mut TestCluster, executor: Executor| {
+        cluster.world.machines[other].described_executor = executor;
+        cluster.world.crash(other, false);
+        cluster.world.start(other);
+        cluster.run(15_000);
+    };
+    restart_other(&mut cluster, Executor::Null);
+    set_default(&mut cluster, "/b");
+    set_secret(&mut cluster);
+    back_up(&mut cluster);
+    drill(&mut cluster, |_| {});
+    assert!(is_proved(&cluster));
+
+    restart_other(&mut cluster, Executor::Container);
+    assert!(!is_proved(&cluster));
+    drill(&mut cluster, |_| {});
+    assert!(is_proved(&cluster));
 }

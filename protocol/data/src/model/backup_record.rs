@@ -89,6 +89,8 @@ pub struct BackupAccess {
     pub secret: String,
     /// When the secret was set, which reveals nothing about its value. It is 0 if the secret is not set.
     pub version: u64,
+    /// Set if a drill reads a directory on the machine that wrote to it, because no other one can run restic.
+    pub is_local: bool,
 }
 
 /// Where the last backup of a whole app went. The setting has the name of the app, and outlives it.
