@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use rialto_client::Error;
 use rialto_protocol::api::{ErrorBody, ErrorCode, FAILED_DEPENDENCY};
+use rialto_recovery::secrets::PLACE_FORCE;
 use serde_json::Value;
 
 use crate::output::report;
@@ -150,6 +151,7 @@ impl From<Error> for Failure {
             Error::Refused(body) => {
                 let message = match &body.place {
                     _ if is_failed_dependency(&body) => body.message,
+                    Some(place) if place == PLACE_FORCE => body.message,
                     Some(place) if !body.message.contains(place.as_str()) => format!("{place}: {}", body.message),
                     _ => body.message,
                 };
