@@ -352,10 +352,10 @@ fn minor_problems(stored: &str, block: &BlockVolume, status: &MirrorStatus) -> V
             (false, false) => "delete files, or raise its `size`",
         };
         if record.report.awaits_growth {
-            // A volume that doubles by itself is filling up, and no user is watching a deploy.
-            let kind = if block.layout().grows { Finding::VOLUME_FULL } else { Finding::VOLUME_FAULT };
+            let otherwise = if block.layout().grows { ", or they restart once it is nearly full" } else { "" };
             let size = amount(DISK_BYTES, record.report.size);
-            problems.push((kind, format!("has not grown to {size}, as its machine cannot grow it in use; {regrow}")));
+            let text = format!("has not grown to {size}, as its machine cannot grow it in use; {regrow}{otherwise}");
+            problems.push((Finding::VOLUME_FAULT, text));
         }
         let Room { bytes_percent, inodes_percent, .. } = record.report.room;
         if bytes_percent >= FULL_PERCENT {

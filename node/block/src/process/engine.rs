@@ -157,6 +157,10 @@ impl Engine {
         lock(&self.state).mirror.wants_trim()
     }
 
+    pub fn doubles(&self) -> bool {
+        lock(&self.state).order.doubles
+    }
+
     pub fn is_sync_always(&self) -> bool {
         lock(&self.state).order.sync_always
     }

@@ -133,11 +133,7 @@ impl Front {
             return true;
         }
         drop(users);
-        let is_held = |file: File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-        let is_locked = || {
-            mount.mounted.with_root(|root| Ok(LOCKS.iter().any(|name| File::open(root.join(name)).is_ok_and(is_held))))
-        };
-        self.tasks.are_running() || is_locked().unwrap_or(false)
+        self.tasks.are_running() || is_locked(mount, &LOCKS)
     }
 
     /// The shim of a task that has just ended holds its lock for a moment longer.
@@ -267,6 +263,12 @@ impl Driver {
             if !has_starting && !self.front.is_used(mount) {
                 return self.mount_again(slot, size);
             }
+
+            // The tasks would soon fail to write. A restore or a move cannot start again by itself, as they do.
+            if self.engine.doubles() && is_nearly_full(mount) && !is_locked(mount, &[RESTORE_LOCK]) {
+                warn!("restarting the tasks of the nearly full volume, which cannot grow in use");
+                return self.mount_again(slot, size);
+            }
         }
         if let Err(error) = self.apply_sync(mount) {
             warn!(%error, "cannot change the mount option `sync`");
@@ -295,7 +297,9 @@ impl Driver {
     }
 
     fn measure(&self, mount: Option<&Mount>) {
-        let awaits_growth = mount.is_some_and(|mount| mount.growth.is_overdue(Instant::now()));
+        // No restart follows a doubling, so its warning comes at once.
+        let is_doubling = |mount: &Mount| mount.growth.pending_size().is_some() && self.engine.doubles();
+        let awaits_growth = mount.is_some_and(|mount| mount.growth.is_overdue(Instant::now()) || is_doubling(mount));
         self.outbox.reports(|reports| reports.awaits_growth = awaits_growth);
 
         let Some(Mount { mounted, .. }) = mount else { return };
@@ -467,6 +471,20 @@ impl Driver {
         lock(&self.front.users).snapshots.remove(&number);
         served
     }
+}
+
+/// Whether a process holds one of these lock files in the volume's root.
+fn is_locked(mount: &Mount, names: &[&str]) -> bool {
+    let is_held = |file: File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    let found =
+        mount.mounted.with_root(|root| Ok(names.iter().any(|name| File::open(root.join(name)).is_ok_and(is_held))));
+    found.unwrap_or(false)
+}
+
+/// Whether about 95 % of the space or of the inodes are used.
+fn is_nearly_full(mount: &Mount) -> bool {
+    let Ok(usage) = mount.mounted.usage() else { return false };
+    usage.available < usage.used / 20 || usage.available_inodes < usage.used_inodes / 20
 }
 
 fn trim(mount: &Mount) {

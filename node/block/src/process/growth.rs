@@ -2,6 +2,7 @@
 //!
 //! The new mount would kill the volume's tasks, so it needs a moment without users. A restart has such a moment only if
 //! its first new task waits: for the order with the new size, for the other old tasks, and for a snapshot or a backup.
+//! A volume without a stated size has no such restart, so its tasks are killed once it is nearly full.
 
 use std::time::{Duration, Instant};
 

@@ -156,6 +156,7 @@ pub struct Cluster {
     pub machines: Vec<Machine>,
     pub group: Arc<LockGroup>,
     pub size: u64,
+    pub doubles: bool,
 }
 
 impl Cluster {
@@ -170,7 +171,7 @@ impl Cluster {
         }
         let group = Arc::new(LockGroup::default());
         let machines = (0..copies).map(|_| Machine::new(group.clone())).collect();
-        let mut cluster = Self { machines, group, size };
+        let mut cluster = Self { machines, group, size, doubles: false };
         cluster.machines[0].intent = Intent::Create;
         cluster.until_healthy(0);
         Some(cluster)
@@ -191,6 +192,7 @@ impl Cluster {
         for machine in self.machines.iter().filter(|machine| machine.daemon.is_some()) {
             let mut order = CopyOrder::default();
             (order.size, order.min_copies, order.intent) = (self.size, 1, machine.intent);
+            order.doubles = self.doubles;
             order.others = self.machines.iter().map(|other| (other.settings.peer, other.member.clone())).collect();
             order.others.remove(&machine.settings.peer);
             machine.copies().order(VOLUME, order);

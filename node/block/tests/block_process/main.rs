@@ -305,3 +305,14 @@ fn a_volume_is_limited_until_it_grows_and_strangers_do_not_disturb_it() {
     cluster.until("the reported use", |cluster| cluster.machines[0].report().used >= 38 << 20);
     cluster.until_healthy(0);
 }
+
+#[test]
+fn a_nearly_full_volume_doubles_although_a_task_uses_it() {
+    let Some(mut cluster) = Cluster::of(1, 32 << 20) else { return };
+    let _task = cluster.machines[0].start_task("task");
+    let filled = fs::write(cluster.machines[0].file("large"), pattern(5, 40 << 20));
+    assert_eq!(filled.unwrap_err().kind(), ErrorKind::StorageFull);
+
+    (cluster.size, cluster.doubles) = (SIZE, true);
+    cluster.until("the growth", |cluster| cluster.machines[0].report().room.bytes > SIZE / 2);
+}

@@ -28,6 +28,9 @@ pub struct CopyOrder {
     pub size: u64,
     pub min_copies: u8,
     pub sync_always: bool,
+    /// Whether the volume has no stated size, so that its tasks must never find it full.
+    #[serde(skip_serializing_if = "is_default")]
+    pub doubles: bool,
     /// The other machines that have a record of a copy. The primary brings them in sync, and removes all others.
     pub others: BTreeMap<PeerId, Member>,
     pub intent: Intent,

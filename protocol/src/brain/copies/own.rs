@@ -335,6 +335,7 @@ fn order_for(env: &Env, id: &VolumeId, block: &BlockVolume, volume: Option<&Volu
         size: layout.size,
         min_copies: layout.required(),
         sync_always: layout.sync_always,
+        doubles: layout.grows,
         others: others.map(member).collect(),
         intent,
         scrub_since: requested.chain(monthly).max().unwrap_or(0),

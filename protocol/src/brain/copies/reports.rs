@@ -29,7 +29,7 @@ impl OwnCopy {
         }
         let primary = env.state.index().volumes.copies.get(id).map(|block| block.primary());
         let former = primary.into_iter().chain(before.layout.author).find(|peer| *peer != env.cx.me());
-        let happenings = describe(env, &before.report, &report, former);
+        let happenings = describe(env, &before.report, &report, former, before.layout.grows);
         self.published_ms = env.cx.now().ms;
         let was_formatted = before.was_formatted || report.is_formatted;
         volumes::write_copy(env, id, &CopyRecord { report, was_formatted, ..before });
@@ -82,7 +82,7 @@ fn has_new_amounts(before: &CopyReport, after: &CopyReport) -> bool {
 }
 
 /// The events between two reports of this machine's copy. `former` is the other machine that was the primary.
-fn describe(env: &Env, before: &CopyReport, after: &CopyReport, former: Option<PeerId>) -> Vec<String> {
+fn describe(env: &Env, before: &CopyReport, after: &CopyReport, former: Option<PeerId>, doubles: bool) -> Vec<String> {
     let (me, name) = (env.cx.me(), |peer: &PeerId| env.state.machine_name(peer));
     let (mut happenings, here) = (Vec::new(), name(&me));
     if let Some(new) = after.register.as_ref().filter(|register| register.primary == me) {
@@ -110,8 +110,11 @@ fn describe(env: &Env, before: &CopyReport, after: &CopyReport, former: Option<P
         });
     }
     if after.awaits_growth && !before.awaits_growth {
-        happenings
-            .push(format!("keeps its old size until all its tasks have stopped, as {here} cannot grow it in use"));
+        let course = match doubles {
+            true => "restarts its tasks once it is nearly full",
+            false => "keeps its old size until all its tasks have stopped",
+        };
+        happenings.push(format!("{course}, as {here} cannot grow it in use"));
     }
     let (old, new) = (before.scrub, after.scrub);
     let has_ended = new.percent == 100 && (old.percent < 100 || old.began_at != new.began_at) && new.began_at > 0;
