@@ -357,6 +357,13 @@ fn minor_problems(stored: &str, block: &BlockVolume, status: &MirrorStatus) -> V
             let text = format!("has not grown to {size}, as its machine cannot grow it in use; {regrow}{otherwise}");
             problems.push((Finding::VOLUME_FAULT, text));
         }
+        if record.report.has_failed_to_grow {
+            let size = amount(DISK_BYTES, record.report.size);
+            let text = format!(
+                "has failed to grow to {size}; the log of its primary's peer says why, and a larger `size` tries again"
+            );
+            problems.push((Finding::VOLUME_FAULT, text));
+        }
         let Room { bytes_percent, inodes_percent, .. } = record.report.room;
         if bytes_percent >= FULL_PERCENT {
             problems.push((Finding::VOLUME_FULL, format!("uses {bytes_percent}% of its space; {remedy}")));

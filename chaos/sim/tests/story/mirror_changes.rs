@@ -155,7 +155,10 @@ fn a_growth_that_needs_a_stop_and_a_full_copy_come_with_advice() {
     let said = remarks(&mut cluster);
     assert!(said.contains("has not grown to") && said.contains("95% of its space; stop all its tasks"), "{said}");
 
-    cluster.world.alter_copy(primary, id, |report| report.awaits_growth = false);
+    cluster.world.alter_copy(primary, id, |report| (report.awaits_growth, report.has_failed_to_grow) = (false, true));
+    assert!(remarks(&mut cluster).contains("has failed to grow to"));
+
+    cluster.world.alter_copy(primary, id, |report| report.has_failed_to_grow = false);
     cluster.world.alter_copy(other, id, |report| report.fault = Some(Fault::DiskFull));
     let said = remarks(&mut cluster);
     assert!(!said.contains("has not grown"), "{said}");

@@ -83,7 +83,7 @@ impl Superblock {
 /// If either fails, the mount still follows, so that users can read their files. Returns whether damage remains.
 pub(super) fn prepare(device: &Path, size: u64) -> io::Result<bool> {
     let found = Superblock::read(device)?;
-    let must_grow = found.bytes + UNUSED_END_MAX <= size && !may_grow_mounted();
+    let must_grow = is_smaller(device, size)? && !may_grow_mounted();
     if !found.is_marked_damaged && !must_grow {
         return Ok(false);
     }
@@ -97,12 +97,17 @@ pub(super) fn prepare(device: &Path, size: u64) -> io::Result<bool> {
     Ok(Superblock::read(device)?.is_marked_damaged)
 }
 
+/// Whether the unmounted file system is smaller than a device of this size.
+pub(super) fn is_smaller(device: &Path, size: u64) -> io::Result<bool> {
+    Ok(Superblock::read(device)?.bytes + UNUSED_END_MAX <= size)
+}
+
 /// Makes every repair that e2fsck proposes.
 pub(super) fn repair(device: &Path) -> io::Result<()> {
     run("e2fsck", &["-f", "-y"], device, 3)
 }
 
-fn may_grow_mounted() -> bool {
+pub(super) fn may_grow_mounted() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     mask(&status, "CapEff").is_some_and(|capabilities| capabilities & (1 << CAP_SYS_RESOURCE) != 0)
 }

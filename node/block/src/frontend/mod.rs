@@ -117,6 +117,7 @@ pub struct Mounted {
     loop_number: u32,
     errors_at_mount: u64,
     needs_repair: bool,
+    is_undersized: bool,
     write_back: Option<WriteBack>,
 }
 
@@ -128,19 +129,21 @@ pub fn mount(device: Arc<dyn Device>, at: &Path, options: Options) -> io::Result
     let (gate, source) = (file.gate(), file.path());
     let mounted = isolated(|| {
         let device = LoopDevice::attach(&source, options.read_only)?;
-        let mut needs_repair = false;
+        let (mut needs_repair, mut is_undersized) = (false, false);
         if options.format {
             ext4::format(&device.path())?;
         } else if options.repair {
             ext4::repair(&device.path())?;
         } else if !options.read_only {
             needs_repair = ext4::prepare(&device.path(), options.size)?;
+            is_undersized = ext4::is_smaller(&device.path(), options.size)?;
         }
         fs::DirBuilder::new().recursive(true).mode(0o711).create(at)?;
         ext4::mount(&device.path(), at, options)?;
-        Ok((device.number(), needs_repair))
+        Ok((device.number(), needs_repair, is_undersized))
     });
-    let ((loop_number, needs_repair), pin) = match mounted.and_then(|found| Ok((found, Pin::open(at)?))) {
+    let ((loop_number, needs_repair, is_undersized), pin) = match mounted.and_then(|found| Ok((found, Pin::open(at)?)))
+    {
         Ok(mounted) => mounted,
         Err(error) => {
             gate.close();
@@ -150,8 +153,16 @@ pub fn mount(device: Arc<dyn Device>, at: &Path, options: Options) -> io::Result
     };
     let errors_at_mount = ext4::errors(loop_number);
     let parts = Some((file, pin));
-    let mut mounted =
-        Mounted { at: at.into(), parts, gate, loop_number, errors_at_mount, needs_repair, write_back: None };
+    let mut mounted = Mounted {
+        at: at.into(),
+        parts,
+        gate,
+        loop_number,
+        errors_at_mount,
+        needs_repair,
+        is_undersized,
+        write_back: None,
+    };
     if options.format {
         mounted.with_root(|root| {
             fs::set_permissions(root, fs::Permissions::from_mode(0o711))?;
@@ -159,10 +170,11 @@ pub fn mount(device: Arc<dyn Device>, at: &Path, options: Options) -> io::Result
             fs::set_permissions(root.join(DATA), fs::Permissions::from_mode(0o755))?;
             ext4::sync(root)
         })?;
-    } else if !options.read_only
-        && let Err(error) = mounted.with_root(|root| ext4::grow_mounted(root, options.size))
-    {
-        tracing::warn!(%error, "cannot grow the file system");
+    } else if !options.read_only {
+        match mounted.with_root(|root| ext4::grow_mounted(root, options.size)) {
+            Ok(has_grown) => mounted.is_undersized &= !has_grown,
+            Err(error) => tracing::warn!(%error, "cannot grow the file system"),
+        }
     }
     if options.write_back {
         mounted.write_back = Some(WriteBack::start(mounted.parts()?.1.path())?);
@@ -241,6 +253,11 @@ impl Mounted {
         self.needs_repair
     }
 
+    /// Whether the mount has failed to grow the file system to the size of its device.
+    pub(crate) fn is_undersized(&self) -> bool {
+        self.is_undersized
+    }
+
     /// Whether a write has failed or ext4 has found damage. Only a new mount makes the file system writable again. Does
     /// not wait for the device.
     pub fn has_failed(&self) -> bool {
@@ -280,6 +297,11 @@ impl Drop for Mounted {
         self.gate.close();
         self.detach(Duration::ZERO);
     }
+}
+
+/// Whether this process can grow a file system while it is mounted.
+pub(crate) fn can_grow_in_use() -> bool {
+    ext4::may_grow_mounted()
 }
 
 /// Opens a file, and names it in the error.

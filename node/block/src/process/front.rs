@@ -54,6 +54,8 @@ struct Mount {
     mounted: Mounted,
     options: Options,
     growth: Growth,
+    /// Whether the last attempt to grow the file system has failed.
+    is_undersized: bool,
     next_trim: Instant,
     next_urgent_trim: Instant,
     next_search: Instant,
@@ -175,6 +177,7 @@ impl Driver {
                 if mount.mounted.grow(size)? {
                     mount.options.size = size;
                     mount.growth = Growth::default();
+                    mount.is_undersized = false;
                 } else {
                     info!("without CAP_SYS_RESOURCE, the volume grows when no task uses it");
                 }
@@ -211,8 +214,12 @@ impl Driver {
         let now = Instant::now();
         let mut search_periods = SEARCH_PERIODS;
         let next_search = now + search_periods.fail();
+        let is_undersized = mounted.is_undersized();
+        let grows_only_unused = !frontend::can_grow_in_use();
+        self.outbox.reports(|reports| reports.grows_only_unused = grows_only_unused);
         Ok(Mount {
             mounted,
+            is_undersized,
             options,
             growth: Growth::default(),
             next_trim: now + FIRST_TRIM,
@@ -302,12 +309,13 @@ impl Driver {
         let awaits_growth = mount.is_some_and(|mount| mount.growth.is_overdue(Instant::now()) || is_doubling(mount));
         self.outbox.reports(|reports| reports.awaits_growth = awaits_growth);
 
-        let Some(Mount { mounted, .. }) = mount else { return };
+        let Some(Mount { mounted, is_undersized, .. }) = mount else { return };
         if let Ok(usage) = mounted.usage() {
             self.outbox.reports(|reports| {
                 reports.used = usage.used;
                 reports.room = usage.room();
                 reports.needs_repair = mounted.needs_repair();
+                reports.has_failed_to_grow = *is_undersized;
             });
         }
     }

@@ -23,6 +23,8 @@ pub(super) struct Reports {
     pub has_sqlite_wal: bool,
     pub needs_repair: bool,
     pub awaits_growth: bool,
+    pub has_failed_to_grow: bool,
+    pub grows_only_unused: bool,
     sent: Option<(CopyReport, Instant)>,
 }
 
@@ -52,6 +54,8 @@ impl Reports {
         report.room = self.room;
         report.needs_repair = self.needs_repair;
         report.awaits_growth = self.awaits_growth;
+        report.has_failed_to_grow = self.has_failed_to_grow;
+        report.grows_only_unused = self.grows_only_unused;
         if let Some((sent, at)) = &self.sent {
             let with_old_amounts = with_amounts_of(sent, report.clone());
             let is_due = now.duration_since(*at) >= AMOUNTS_PAUSE && have_amounts_moved(sent, &report);

@@ -131,6 +131,12 @@ pub struct CopyReport {
     /// On the primary, whether the file system is smaller than the device until all of the volume's tasks have stopped.
     #[serde(skip_serializing_if = "is_default")]
     pub awaits_growth: bool,
+    /// On the primary, whether the file system is smaller than the device although its mount has tried to grow it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_failed_to_grow: bool,
+    /// On the primary, whether the file system cannot grow while a task or a restore uses it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub grows_only_unused: bool,
 }
 
 /// How much a file system can hold, and how much of that is used.
