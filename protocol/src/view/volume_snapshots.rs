@@ -118,6 +118,12 @@ impl View<'_> {
         [report.room.bytes, report.size].into_iter().find(|bytes| *bytes > 0)
     }
 
+    /// Whether a block volume doubles while a restore fills it.
+    pub fn doubles_in_use(&self, id: VolumeId) -> bool {
+        let doubles = self.brain.index().volumes.copies.get(&id).is_some_and(|block| block.layout().grows);
+        doubles && self.primary_report(id).is_some_and(|report| !report.grows_only_unused)
+    }
+
     /// All snapshots of a volume, oldest first.
     pub(super) fn all_snapshots(&self, id: VolumeId) -> Vec<Snapshot> {
         match self.primary_report(id) {

@@ -1,5 +1,7 @@
 //! Finds out, before anything changes, whether the restore of a volume fits and whether it can be undone.
 
+use std::collections::BTreeMap;
+
 use axum::body::to_bytes;
 use rialto_protocol::api::{Envelope, ErrorCode, VolumeRow};
 use rialto_protocol::base::ids::VolumeId;
@@ -41,11 +43,40 @@ struct Destination {
     is_block: bool,
     /// What the volume can hold, if it is or becomes a block volume.
     capacity: Option<u64>,
+    /// Whether that capacity grows as the restore needs it.
+    doubles: bool,
     /// The size of the present data of a plain volume, if it was measured.
     present: Option<u64>,
     free_disk: Option<u64>,
     /// What the namespace's disk limit leaves.
     quota: Option<u64>,
+}
+
+/// The bytes that the other volumes of the same restore take.
+#[derive(Debug, Default)]
+pub(crate) struct Taken {
+    /// By the name of the machine.
+    disks: BTreeMap<String, u64>,
+    quota: u64,
+}
+
+impl Taken {
+    fn subtract_from(&self, to: &mut Destination) {
+        let disk = self.disks.get(&to.machine).copied().unwrap_or(0);
+        to.free_disk = to.free_disk.map(|free| free.saturating_sub(disk));
+        to.quota = to.quota.map(|quota| quota.saturating_sub(self.quota));
+    }
+
+    fn add(&mut self, content: Content, to: &Destination) {
+        let bytes = written_bytes(content, to);
+        let disk = self.disks.entry(to.machine.clone()).or_default();
+        *disk = disk.saturating_add(bytes);
+
+        if !to.is_block {
+            let freed = if undo_blocker(content, to).is_some() { replaced_bytes(content, to) } else { 0 };
+            self.quota = self.quota.saturating_add(bytes.saturating_sub(freed));
+        }
+    }
 }
 
 /// The limit that a restore would exceed, in bytes.
@@ -64,6 +95,7 @@ pub(crate) async fn check(
     from: &str,
     place: Option<&crate::volume_backups::Place>,
     size: Option<u64>,
+    taken: &mut Taken,
 ) -> Result<Option<String>, Problem> {
     let content = content(api, volume, from, place).await?;
     let name = volume.to_string();
@@ -72,12 +104,19 @@ pub(crate) async fn check(
         destination.present = measure(api, volume).await;
     }
 
-    let Some(shortage) = shortage(content, &destination) else { return Ok(undo_blocker(content, &destination)) };
+    taken.subtract_from(&mut destination);
+    let Some(shortage) = shortage(content, &destination) else {
+        taken.add(content, &destination);
+        return Ok(undo_blocker(content, &destination));
+    };
+
     let shown = |bytes| amount(DISK_BYTES, bytes);
     let (limit, remedy) = match shortage {
-        Shortage::Volume(bytes) => (format!("its size leaves space for {}", shown(bytes)), "raise its `size`"),
+        Shortage::Volume(bytes) => {
+            (format!("its size leaves space for {}", shown(bytes)), "deploy it with a larger `size`")
+        }
         Shortage::Disk(bytes) => {
-            (format!("{} has {} of free disk space", destination.machine, shown(bytes)), "free some space there")
+            (format!("{} has {} of free disk space for it", destination.machine, shown(bytes)), "free some space there")
         }
         Shortage::Quota(bytes) => (
             format!("the namespace's disk limit leaves space for {}", shown(bytes)),
@@ -125,6 +164,7 @@ fn destination(view: View<'_>, volume: &str, size: Option<u64>) -> Result<Destin
             Some(id) if is_block => view.block_capacity(id),
             _ => size,
         },
+        doubles: existing.is_some_and(|id| view.doubles_in_use(id)),
         present: None,
         free_disk: view.free_disk_of(&plan.peer),
         quota: view.disk_room(),
@@ -139,18 +179,24 @@ async fn measure(api: &Shared, volume: &str) -> Option<u64> {
     serde_json::from_slice::<Envelope<VolumeRow>>(&body).ok()?.data.bytes
 }
 
-fn shortage(content: Content, to: &Destination) -> Option<Shortage> {
+/// The space that the new data takes.
+fn written_bytes(content: Content, to: &Destination) -> u64 {
     // The volume has held this data before, whatever the estimate says.
     let has_fitted = to.is_block && content.origin == to.existing;
-    if has_fitted && content.is_snapshot {
-        return None;
-    }
-
-    let mut bytes = content.bytes;
     match to.capacity {
-        Some(capacity) if has_fitted => bytes = bytes.min(capacity),
-        Some(capacity) if bytes > capacity => return Some(Shortage::Volume(capacity)),
-        _ => {}
+        _ if has_fitted && content.is_snapshot => 0,
+        Some(capacity) if has_fitted => content.bytes.min(capacity),
+        _ => content.bytes,
+    }
+}
+
+fn shortage(content: Content, to: &Destination) -> Option<Shortage> {
+    let bytes = written_bytes(content, to);
+    if let Some(capacity) = to.capacity
+        && bytes > capacity
+        && !to.doubles
+    {
+        return Some(Shortage::Volume(capacity));
     }
 
     // The old data keeps its disk space: in a snapshot, or at least until the new data is complete.
@@ -201,6 +247,7 @@ mod tests {
         assert_eq!(shortage(backup(90, None), &block), None);
         assert_eq!(shortage(backup(101, None), &block), Some(Shortage::Volume(100)));
         assert_eq!(shortage(backup(900, OWN), &block), None, "it has held these sparse files");
+        assert_eq!(shortage(backup(900, None), &Destination { doubles: true, ..block.clone() }), None);
 
         let crowded = Destination { free_disk: Some(50), quota: Some(0), ..block };
         assert_eq!(shortage(backup(90, OWN), &crowded), Some(Shortage::Disk(50)));
@@ -216,6 +263,22 @@ mod tests {
         assert_eq!(shortage(backup(91, OWN), &plain), Some(Shortage::Quota(90)));
         assert!(undo_blocker(backup(1, OWN), &plain).is_some());
         assert_eq!(undo_blocker(backup(1, OWN), &Destination { quota: Some(60), ..plain }), None);
+    }
+
+    #[test]
+    fn the_volumes_of_one_restore_share_the_disk_and_the_quota() {
+        let plain = Destination { existing: OWN, free_disk: Some(150), quota: Some(120), ..Destination::default() };
+        let mut taken = Taken::default();
+        taken.add(backup(100, OWN), &plain);
+
+        let mut beside = plain.clone();
+        taken.subtract_from(&mut beside);
+        assert_eq!(shortage(backup(100, OWN), &beside), Some(Shortage::Disk(50)));
+
+        let mut elsewhere = Destination { machine: "m2".into(), ..plain };
+        taken.subtract_from(&mut elsewhere);
+        assert_eq!(shortage(backup(100, OWN), &elsewhere), None);
+        assert!(undo_blocker(backup(100, OWN), &elsewhere).is_some());
     }
 
     #[test]

@@ -135,6 +135,7 @@ async fn rehearse(
 
     // Only its spec tells where the backups of a removed app's volumes are.
     plan.check_backups(api, spec.is_some(), audience).await?;
+    let mut taken = room::Taken::default();
     for volume in &mut volumes {
         let name = &volume.name;
         let place = plan.place_of(name);
@@ -144,7 +145,7 @@ async fn rehearse(
             continue;
         }
 
-        let fits = room::check(api, name, &volume.from, place, size_of_volume(&plan.spec, app, name)).await;
+        let fits = room::check(api, name, &volume.from, place, size_of_volume(&plan.spec, app, name), &mut taken).await;
         let loss = fits.map_err(|problem| prefixed(&format!("volume {name}"), problem))?;
         if let Some(reason) = loss.filter(|_| !volume.may_create) {
             audience.note(format!("warning: volume {name} is replaced for good, with no undo: {reason}")).await;
