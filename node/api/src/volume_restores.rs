@@ -236,7 +236,7 @@ async fn renew_process(api: &Shared, volume: &Volume) -> Result<(), Problem> {
 }
 
 fn spared(plan: &RestorePlan) -> Spared<'_> {
-    Spared { source: plan.source_snapshot.as_deref(), since: plan.app_restore_began_at }
+    Spared { sources: &plan.sources, older: plan.older_snapshots.as_ref() }
 }
 
 /// Says how to get the data back that a restore has replaced.

@@ -37,11 +37,11 @@ pub struct RestorePlan {
     pub keeps_empty: bool,
     /// Whether the restore fails if it cannot be undone.
     pub must_keep: bool,
-    /// The ID of the snapshot that the restore reads, which it must not discard.
-    pub source_snapshot: Option<String>,
-    /// When the restore of the whole app began, in ms since the Unix epoch. The first data that was replaced since then
-    /// stays, however often that restore repeats this one.
-    pub app_restore_began_at: Option<u64>,
+    /// The IDs of what the restore and that of the whole app read. It discards no such snapshot.
+    pub sources: Vec<String>,
+    /// The snapshots of replaced data from before the restore of the whole app. The first other one stays, however often
+    /// that restore repeats this one.
+    pub older_snapshots: Option<BTreeSet<String>>,
     /// What the user should know about the result.
     pub warnings: Vec<String>,
 }
@@ -80,6 +80,7 @@ impl View<'_> {
         let name = self.restored_name(name)?;
         let stored = qualify(self.namespace, &name);
         let holder = volumes::holder(env, &stored);
+        let part = self.part_in_restore(&stored);
         let plan = |peer: PeerId, existing, warnings| {
             let is_older = !self.can_restore(&peer);
             Ok(RestorePlan {
@@ -90,8 +91,8 @@ impl View<'_> {
                 existing,
                 keeps_empty: false,
                 must_keep: false,
-                source_snapshot: None,
-                app_restore_began_at: self.brain.index().restore_with_volume(&stored).map(|(.., one)| one.asked_at),
+                sources: Vec::from_iter(part.map(|part| part.from.clone())),
+                older_snapshots: part.and_then(|part| part.older_snapshots.clone()),
                 warnings,
             })
         };

@@ -83,7 +83,7 @@ pub async fn restore(
         ),
     };
     if let Source::Snapshot(found) = &source {
-        plan.source_snapshot = Some(found.snapshot.id.clone());
+        plan.sources.push(found.snapshot.id.clone());
     }
     if plan.peer != api.me {
         reject_if_forwarded(&api, identity, &name)?;

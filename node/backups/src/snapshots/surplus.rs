@@ -3,24 +3,26 @@
 //! A snapshot has only one thing that no backup has: the writes since the restore before it. So the one that came soonest
 //! after its predecessor goes first. That spares the first of every series of attempts, which has the users' latest data.
 
+use std::collections::BTreeSet;
+
 use rialto_data::model::snapshots::{Origin, REPLACED_MAX, Snapshot};
 
 /// The snapshots that a restore needs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Spared<'a> {
-    /// The ID of the snapshot that it reads.
-    pub source: Option<&'a str>,
-    /// When the restore of the whole app began, in ms since the Unix epoch. That restore may repeat this one, and returns
-    /// to the first snapshot since then.
-    pub since: Option<u64>,
+    /// The IDs of the snapshots that it or the restore of the whole app reads.
+    pub sources: &'a [String],
+    /// The IDs of the snapshots from before the restore of the whole app. That restore may repeat this one, and returns
+    /// to the first other snapshot.
+    pub older: Option<&'a BTreeSet<String>>,
 }
 
 /// The snapshots that make room for a new one. `existing` is sorted by age, oldest first.
 pub(super) fn surplus(existing: &[Snapshot], spared: Spared<'_>) -> Vec<Snapshot> {
     let replaced: Vec<&Snapshot> = existing.iter().filter(|snapshot| snapshot.origin == Origin::Restore).collect();
-    let first_attempt = spared.since.and_then(|since| replaced.iter().find(|snapshot| snapshot.taken_at >= since));
+    let first_attempt = spared.older.and_then(|older| replaced.iter().find(|snapshot| !older.contains(&snapshot.id)));
     let is_spared = |snapshot: &Snapshot| {
-        spared.source == Some(snapshot.id.as_str()) || first_attempt.is_some_and(|first| first.id == snapshot.id)
+        spared.sources.contains(&snapshot.id) || first_attempt.is_some_and(|first| first.id == snapshot.id)
     };
 
     // The oldest has no predecessor, so it is never a candidate.
@@ -71,6 +73,9 @@ mod tests {
     fn the_snapshots_that_a_restore_needs_stay_and_the_bound_still_holds() {
         let existing = taken_at(&[10, 11, 13, 50, 90]);
         assert_eq!(discarded(&existing, Spared::default()), [11, 13]);
-        assert_eq!(discarded(&existing, Spared { source: Some(&existing[1].id), since: Some(12) }), [50, 90]);
+
+        let ids: Vec<String> = existing.iter().map(|snapshot| snapshot.id.clone()).collect();
+        let older: BTreeSet<String> = ids[..2].iter().cloned().collect();
+        assert_eq!(discarded(&existing, Spared { sources: &ids[1..2], older: Some(&older) }), [50, 90]);
     }
 }
