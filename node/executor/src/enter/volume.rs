@@ -15,10 +15,11 @@ use nix::sys::statvfs::statvfs;
 use nix::unistd::syncfs;
 use rialto_data::api::ErrorCode;
 use rialto_data::api::session::{Failed, Frame, Open};
+use rialto_node_base::sys::descriptor::path_of;
 use rialto_node_base::sys::tree_size::tree_size;
 use rialto_node_base::vacated;
 use rialto_node_task::volumes::{DATA, RESTORING, lock_restore};
-use rialto_node_task::{mounts, presence, snapshots};
+use rialto_node_task::{block, mounts, presence, snapshots};
 use rialto_storage::unless_absent;
 
 use super::copy::{self, Owners};
@@ -92,7 +93,17 @@ fn restore(volume: &Path, user: &str, space: Space, connection: &mut Connection)
             "a move or a restore of this volume is already in progress; wait until it has finished",
         )
     };
-    let _lock = lock_restore(volume).map_err(&wrong)?.ok_or_else(busy)?;
+    let lock = lock_restore(volume).map_err(&wrong)?.ok_or_else(busy)?;
+
+    // A block volume may get a new mount meanwhile, in which the locks do not hold and writes may be missing. The restore
+    // must then fail with its own mount, and not continue at the same path.
+    let root = File::open(volume).map_err(&wrong)?;
+    if root.metadata().map_err(&wrong)?.dev() != lock.metadata().map_err(&wrong)?.dev() && block::is_block(volume) {
+        return Err(failed(ErrorCode::Conflict, "the volume was mounted again; repeat the restore"));
+    }
+    let pinned = path_of(&root);
+    let volume = if block::is_block(volume) { pinned.as_path() } else { volume };
+
     let in_use = || {
         let user = if user.is_empty() { "a task" } else { user };
         failed(ErrorCode::Conflict, format!("the volume is in use by {user}; scale its service to 0 first"))
