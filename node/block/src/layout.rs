@@ -10,6 +10,7 @@
 //! | `…/control.sock` | Its control socket |
 //! | `…/stderr` | Its last words |
 //! | `…/tasks` | One empty file for the cgroup of each task that uses the volume |
+//! | `…/only-data` | A symlink whose text is the number of a snapshot, while a restore has deleted the volume's data |
 //! | `…/mounts` | The mount points of its snapshots |
 //! | `…/export` | The mount point of `rialtod export-copy` |
 //! | `volumes/superseded` | The copies that a forced promotion has set aside |
@@ -22,9 +23,11 @@ use std::path::{Path, PathBuf};
 
 use rialto_data::base::ids::VolumeId;
 use rialto_node_base::sys::process::Process;
+use rialto_storage::unless_absent;
 
 const COPIES: &str = "volumes/copies";
 const MARKS: &str = "copy-marks";
+const ONLY_DATA: &str = "only-data";
 pub(crate) const SOCKET: &str = "control.sock";
 
 /// The paths of one copy.
@@ -82,6 +85,20 @@ impl Layout {
         self.dir().join("mounts")
     }
 
+    /// The snapshot that had the volume's only data when this copy last had the volume mounted.
+    pub fn only_data(&self) -> Option<u64> {
+        fs::read_link(self.dir().join(ONLY_DATA)).ok()?.to_str()?.parse().ok()
+    }
+
+    pub fn set_only_data(&self, snapshot: Option<u64>) -> io::Result<()> {
+        let link = self.dir().join(ONLY_DATA);
+        unless_absent(fs::remove_file(&link))?;
+        if let Some(snapshot) = snapshot {
+            std::os::unix::fs::symlink(snapshot.to_string(), &link)?;
+        }
+        File::open(self.dir())?.sync_all()
+    }
+
     /// Takes the lock of the copy's process. Returns `None` while a process has it.
     pub fn lock(&self) -> io::Result<Option<File>> {
         let file = File::options().create(true).append(true).open(self.dir().join("lock"))?;
@@ -105,5 +122,21 @@ impl Layout {
         let text = fs::read_link(self.dir().join("process")).ok()?;
         let (pid, start_time) = text.to_str()?.split_once(' ')?;
         Some(Process { pid: pid.parse().ok()?, start_time: start_time.parse().ok()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_snapshot_with_the_only_data_is_remembered() {
+        let data = tempfile::tempdir().unwrap();
+        let layout = Layout::new(data.path(), VolumeId([7; 16]));
+        fs::create_dir_all(layout.dir()).unwrap();
+        for snapshot in [None, Some(3), Some(4), None] {
+            layout.set_only_data(snapshot).unwrap();
+            assert_eq!(layout.only_data(), snapshot);
+        }
     }
 }

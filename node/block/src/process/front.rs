@@ -87,7 +87,9 @@ struct Starting {
 
 impl Front {
     pub fn new(layout: &Layout) -> Self {
-        Self { steps: Queue::new(), tasks: Tasks::of(layout), mount: Mutex::default(), users: Mutex::default() }
+        // A full disk can keep the volume unmounted after a restart, just when users delete snapshots.
+        let users = Users { only_data: layout.only_data(), ..Users::default() };
+        Self { steps: Queue::new(), tasks: Tasks::of(layout), mount: Mutex::default(), users: Mutex::new(users) }
     }
 
     /// Kills the running tasks now, and the starting ones when they appear.
@@ -188,8 +190,12 @@ impl Driver {
                 if !is_forced && !must_force && mount.as_ref().is_some_and(|mount| self.front.is_used(mount)) {
                     return Err(io::Error::new(io::ErrorKind::ResourceBusy, "the volume is in use"));
                 }
-                if let Some(mount) = mount.as_ref().filter(|_| self.is_last_copy_full()) {
-                    trim(mount);
+                if let Some(mount) = mount.as_ref() {
+                    // A restore may have deleted the data since the last look.
+                    let _ = self.inspect_restore(&mount.mounted);
+                    if self.is_last_copy_full() {
+                        trim(mount);
+                    }
                 }
                 self.unmount(mount);
                 info!("unmounted the volume");
@@ -399,7 +405,11 @@ impl Driver {
         let is_released =
             || !is_mounted() && !has_only_data() && self.engine.with_store(revert::unfinished) != Some(id);
         if !wait_for(SNAPSHOT_RELEASE_TIMEOUT, is_released) {
-            return Err(io::Error::new(io::ErrorKind::ResourceBusy, "a backup or a restore is reading the snapshot"));
+            let reason = match has_only_data() {
+                true => "it has the volume's only data, until an unfinished restore has ended or is taken back",
+                false => "a backup or a restore is reading the snapshot",
+            };
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, reason));
         }
         self.call(Request::DeleteSnapshot { id }).map(drop)
     }
@@ -446,7 +456,14 @@ impl Driver {
         let found = mounted.with_root(vacated::inspect)?;
         // An older version may have deleted the snapshot. Then no task starts, and only another restore helps.
         let found = found.filter(|vacated| self.engine.snapshot_size(vacated.snapshot).is_some());
-        lock(&self.front.users).only_data = found.map(|vacated| vacated.snapshot);
+
+        let only_data = found.map(|vacated| vacated.snapshot);
+        let before = std::mem::replace(&mut lock(&self.front.users).only_data, only_data);
+        if before != only_data
+            && let Err(error) = self.layout.set_only_data(only_data)
+        {
+            warn!(%error, "cannot note which snapshot has the volume's data");
+        }
         Ok(found)
     }
 
