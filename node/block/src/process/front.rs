@@ -56,6 +56,8 @@ struct Mount {
     growth: Growth,
     /// Whether the last attempt to grow the file system has failed.
     is_undersized: bool,
+    /// Whether a failed restore has deleted the data, and its snapshot is unreadable.
+    cannot_return: bool,
     next_trim: Instant,
     next_urgent_trim: Instant,
     next_search: Instant,
@@ -217,6 +219,11 @@ impl Driver {
         // The snapshot of an interrupted restore needs its protection before the mount is reported. The first user
         // repeats a look that fails.
         let _ = self.inspect_restore(&mounted);
+
+        // Once tasks have used up the inodes, a restore could not create its lock.
+        let _ =
+            mounted.with_root(|root| File::options().create(true).append(true).open(root.join(RESTORE_LOCK)).map(drop));
+
         let now = Instant::now();
         let mut search_periods = SEARCH_PERIODS;
         let next_search = now + search_periods.fail();
@@ -226,6 +233,7 @@ impl Driver {
         Ok(Mount {
             mounted,
             is_undersized,
+            cannot_return: false,
             options,
             growth: Growth::default(),
             next_trim: now + FIRST_TRIM,
@@ -357,6 +365,11 @@ impl Driver {
             lock(&self.front.users).opened = Some(Instant::now());
             return Ok(());
         };
+        if mount.cannot_return {
+            return Err(io::Error::other(
+                "a restore has failed, and the earlier data is damaged; restore the volume again",
+            ));
+        }
         if !is_grown && mount.growth.holds_task(Instant::now()) {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, "the volume is about to grow"));
         }
@@ -469,17 +482,30 @@ impl Driver {
 
     /// Gives the volume its data back if a restore has deleted that and then failed. Fails while such a restore runs.
     fn require_data(&'static self, slot: &mut Option<Mount>) -> io::Result<()> {
-        let Some(mount) = slot.as_ref().filter(|mount| self.is_serving() && !mount.mounted.has_failed()) else {
+        let Some(mount) = slot.as_mut().filter(|mount| self.is_serving() && !mount.mounted.has_failed()) else {
             return Ok(());
         };
-        match self.inspect_restore(&mount.mounted)? {
-            None => Ok(()),
-            Some(Vacated { is_abandoned: false, .. }) => Err(vacated::busy()),
-            Some(Vacated { snapshot, .. }) => {
-                info!("a restore has failed, so the volume gets its earlier data back");
-                self.apply_revert(&self.plan_revert(snapshot)?, slot)
-            }
+        let Some(Vacated { snapshot, is_abandoned }) = self.inspect_restore(&mount.mounted)? else {
+            mount.cannot_return = false;
+            return Ok(());
+        };
+        if !is_abandoned {
+            return Err(vacated::busy());
         }
+        if mount.cannot_return {
+            return Ok(());
+        }
+
+        // A return that cannot finish would leave the volume unmounted, so that no other restore could fill it.
+        let revert = self.plan_revert(snapshot)?;
+        if let Err(error) = revert.verify(&|request| self.call(request)) {
+            warn!(%error, "a restore has failed, and the snapshot of the earlier data is unreadable");
+            mount.cannot_return = true;
+            return Ok(());
+        }
+
+        info!("a restore has failed, so the volume gets its earlier data back");
+        self.apply_revert(&revert, slot)
     }
 
     /// Mounts a snapshot while `hold` runs, and then serves it until no task reads it. `hold` gets the mount's name.
