@@ -21,6 +21,8 @@ use crate::{Shared, volumes};
 
 /// The maximum size of the response that describes one volume.
 const ROW_BYTES_MAX: usize = 1 << 20;
+/// A restore needs this part of a block volume for itself, so the backup of a completely full one does not fit.
+const MARGIN_SHARE: u64 = 256;
 
 /// The data that a restore writes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -192,11 +194,14 @@ fn written_bytes(content: Content, to: &Destination) -> u64 {
 
 fn shortage(content: Content, to: &Destination) -> Option<Shortage> {
     let bytes = written_bytes(content, to);
-    if let Some(capacity) = to.capacity
-        && bytes > capacity
-        && !to.doubles
-    {
-        return Some(Shortage::Volume(capacity));
+
+    // The estimate for sparse files does not tell how close they come to the limit.
+    let is_sparse = bytes < content.bytes;
+    if let Some(capacity) = to.capacity.filter(|_| !to.doubles && !is_sparse) {
+        let usable = capacity - capacity / MARGIN_SHARE;
+        if bytes > usable {
+            return Some(Shortage::Volume(usable));
+        }
     }
 
     // The old data keeps its disk space: in a snapshot, or at least until the new data is complete.
@@ -254,6 +259,13 @@ mod tests {
         assert_eq!(shortage(Content { is_snapshot: true, ..backup(90, OWN) }, &crowded), None);
         assert_eq!(shortage(backup(40, OWN), &crowded), None);
         assert!(undo_blocker(backup(40, OWN), &crowded).is_some());
+    }
+
+    #[test]
+    fn the_backup_of_a_completely_full_volume_needs_a_larger_size() {
+        let block = Destination { existing: OWN, is_block: true, capacity: Some(1024), ..Destination::default() };
+        assert_eq!(shortage(backup(1023, OWN), &block), Some(Shortage::Volume(1020)));
+        assert_eq!(shortage(backup(1020, OWN), &block), None);
     }
 
     #[test]
