@@ -54,6 +54,10 @@ struct Mount {
     mounted: Mounted,
     options: Options,
     growth: Growth,
+    /// Whether the last attempt to grow the file system has failed.
+    is_undersized: bool,
+    /// Whether a failed restore has deleted the data, and its snapshot is unreadable.
+    cannot_return: bool,
     next_trim: Instant,
     next_urgent_trim: Instant,
     next_search: Instant,
@@ -85,7 +89,9 @@ struct Starting {
 
 impl Front {
     pub fn new(layout: &Layout) -> Self {
-        Self { steps: Queue::new(), tasks: Tasks::of(layout), mount: Mutex::default(), users: Mutex::default() }
+        // A full disk can keep the volume unmounted after a restart, just when users delete snapshots.
+        let users = Users { only_data: layout.only_data(), ..Users::default() };
+        Self { steps: Queue::new(), tasks: Tasks::of(layout), mount: Mutex::default(), users: Mutex::new(users) }
     }
 
     /// Kills the running tasks now, and the starting ones when they appear.
@@ -133,11 +139,7 @@ impl Front {
             return true;
         }
         drop(users);
-        let is_held = |file: File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-        let is_locked = || {
-            mount.mounted.with_root(|root| Ok(LOCKS.iter().any(|name| File::open(root.join(name)).is_ok_and(is_held))))
-        };
-        self.tasks.are_running() || is_locked().unwrap_or(false)
+        self.tasks.are_running() || is_locked(mount, &LOCKS)
     }
 
     /// The shim of a task that has just ended holds its lock for a moment longer.
@@ -179,6 +181,7 @@ impl Driver {
                 if mount.mounted.grow(size)? {
                     mount.options.size = size;
                     mount.growth = Growth::default();
+                    mount.is_undersized = false;
                 } else {
                     info!("without CAP_SYS_RESOURCE, the volume grows when no task uses it");
                 }
@@ -189,8 +192,12 @@ impl Driver {
                 if !is_forced && !must_force && mount.as_ref().is_some_and(|mount| self.front.is_used(mount)) {
                     return Err(io::Error::new(io::ErrorKind::ResourceBusy, "the volume is in use"));
                 }
-                if let Some(mount) = mount.as_ref().filter(|_| self.is_last_copy_full()) {
-                    trim(mount);
+                if let Some(mount) = mount.as_ref() {
+                    // A restore may have deleted the data since the last look.
+                    let _ = self.inspect_restore(&mount.mounted);
+                    if self.is_last_copy_full() {
+                        trim(mount);
+                    }
                 }
                 self.unmount(mount);
                 info!("unmounted the volume");
@@ -212,11 +219,21 @@ impl Driver {
         // The snapshot of an interrupted restore needs its protection before the mount is reported. The first user
         // repeats a look that fails.
         let _ = self.inspect_restore(&mounted);
+
+        // Once tasks have used up the inodes, a restore could not create its lock.
+        let _ =
+            mounted.with_root(|root| File::options().create(true).append(true).open(root.join(RESTORE_LOCK)).map(drop));
+
         let now = Instant::now();
         let mut search_periods = SEARCH_PERIODS;
         let next_search = now + search_periods.fail();
+        let is_undersized = mounted.is_undersized();
+        let grows_only_unused = !frontend::can_grow_in_use();
+        self.outbox.reports(|reports| reports.grows_only_unused = grows_only_unused);
         Ok(Mount {
             mounted,
+            is_undersized,
+            cannot_return: false,
             options,
             growth: Growth::default(),
             next_trim: now + FIRST_TRIM,
@@ -267,6 +284,12 @@ impl Driver {
             if !has_starting && !self.front.is_used(mount) {
                 return self.mount_again(slot, size);
             }
+
+            // The tasks would soon fail to write. A restore or a move cannot start again by itself, as they do.
+            if self.engine.doubles() && is_nearly_full(mount) && !is_locked(mount, &[RESTORE_LOCK]) {
+                warn!("restarting the tasks of the nearly full volume, which cannot grow in use");
+                return self.mount_again(slot, size);
+            }
         }
         if let Err(error) = self.apply_sync(mount) {
             warn!(%error, "cannot change the mount option `sync`");
@@ -295,15 +318,18 @@ impl Driver {
     }
 
     fn measure(&self, mount: Option<&Mount>) {
-        let awaits_growth = mount.is_some_and(|mount| mount.growth.is_overdue(Instant::now()));
+        // No restart follows a doubling, so its warning comes at once.
+        let is_doubling = |mount: &Mount| mount.growth.pending_size().is_some() && self.engine.doubles();
+        let awaits_growth = mount.is_some_and(|mount| mount.growth.is_overdue(Instant::now()) || is_doubling(mount));
         self.outbox.reports(|reports| reports.awaits_growth = awaits_growth);
 
-        let Some(Mount { mounted, .. }) = mount else { return };
+        let Some(Mount { mounted, is_undersized, .. }) = mount else { return };
         if let Ok(usage) = mounted.usage() {
             self.outbox.reports(|reports| {
                 reports.used = usage.used;
                 reports.room = usage.room();
                 reports.needs_repair = mounted.needs_repair();
+                reports.has_failed_to_grow = *is_undersized;
             });
         }
     }
@@ -339,6 +365,11 @@ impl Driver {
             lock(&self.front.users).opened = Some(Instant::now());
             return Ok(());
         };
+        if mount.cannot_return {
+            return Err(io::Error::other(
+                "a restore has failed, and the earlier data is damaged; restore the volume again",
+            ));
+        }
         if !is_grown && mount.growth.holds_task(Instant::now()) {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, "the volume is about to grow"));
         }
@@ -387,7 +418,11 @@ impl Driver {
         let is_released =
             || !is_mounted() && !has_only_data() && self.engine.with_store(revert::unfinished) != Some(id);
         if !wait_for(SNAPSHOT_RELEASE_TIMEOUT, is_released) {
-            return Err(io::Error::new(io::ErrorKind::ResourceBusy, "a backup or a restore is reading the snapshot"));
+            let reason = match has_only_data() {
+                true => "it has the volume's only data, until an unfinished restore has ended or is taken back",
+                false => "a backup or a restore is reading the snapshot",
+            };
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, reason));
         }
         self.call(Request::DeleteSnapshot { id }).map(drop)
     }
@@ -434,23 +469,43 @@ impl Driver {
         let found = mounted.with_root(vacated::inspect)?;
         // An older version may have deleted the snapshot. Then no task starts, and only another restore helps.
         let found = found.filter(|vacated| self.engine.snapshot_size(vacated.snapshot).is_some());
-        lock(&self.front.users).only_data = found.map(|vacated| vacated.snapshot);
+
+        let only_data = found.map(|vacated| vacated.snapshot);
+        let before = std::mem::replace(&mut lock(&self.front.users).only_data, only_data);
+        if before != only_data
+            && let Err(error) = self.layout.set_only_data(only_data)
+        {
+            warn!(%error, "cannot note which snapshot has the volume's data");
+        }
         Ok(found)
     }
 
     /// Gives the volume its data back if a restore has deleted that and then failed. Fails while such a restore runs.
     fn require_data(&'static self, slot: &mut Option<Mount>) -> io::Result<()> {
-        let Some(mount) = slot.as_ref().filter(|mount| self.is_serving() && !mount.mounted.has_failed()) else {
+        let Some(mount) = slot.as_mut().filter(|mount| self.is_serving() && !mount.mounted.has_failed()) else {
             return Ok(());
         };
-        match self.inspect_restore(&mount.mounted)? {
-            None => Ok(()),
-            Some(Vacated { is_abandoned: false, .. }) => Err(vacated::busy()),
-            Some(Vacated { snapshot, .. }) => {
-                info!("a restore has failed, so the volume gets its earlier data back");
-                self.apply_revert(&self.plan_revert(snapshot)?, slot)
-            }
+        let Some(Vacated { snapshot, is_abandoned }) = self.inspect_restore(&mount.mounted)? else {
+            mount.cannot_return = false;
+            return Ok(());
+        };
+        if !is_abandoned {
+            return Err(vacated::busy());
         }
+        if mount.cannot_return {
+            return Ok(());
+        }
+
+        // A return that cannot finish would leave the volume unmounted, so that no other restore could fill it.
+        let revert = self.plan_revert(snapshot)?;
+        if let Err(error) = revert.verify(&|request| self.call(request)) {
+            warn!(%error, "a restore has failed, and the snapshot of the earlier data is unreadable");
+            mount.cannot_return = true;
+            return Ok(());
+        }
+
+        info!("a restore has failed, so the volume gets its earlier data back");
+        self.apply_revert(&revert, slot)
     }
 
     /// Mounts a snapshot while `hold` runs, and then serves it until no task reads it. `hold` gets the mount's name.
@@ -467,6 +522,20 @@ impl Driver {
         lock(&self.front.users).snapshots.remove(&number);
         served
     }
+}
+
+/// Whether a process holds one of these lock files in the volume's root.
+fn is_locked(mount: &Mount, names: &[&str]) -> bool {
+    let is_held = |file: File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    let found =
+        mount.mounted.with_root(|root| Ok(names.iter().any(|name| File::open(root.join(name)).is_ok_and(is_held))));
+    found.unwrap_or(false)
+}
+
+/// Whether about 95 % of the space or of the inodes are used.
+fn is_nearly_full(mount: &Mount) -> bool {
+    let Ok(usage) = mount.mounted.usage() else { return false };
+    usage.available < usage.used / 20 || usage.available_inodes < usage.used_inodes / 20
 }
 
 fn trim(mount: &Mount) {

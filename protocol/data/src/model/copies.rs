@@ -28,6 +28,9 @@ pub struct CopyOrder {
     pub size: u64,
     pub min_copies: u8,
     pub sync_always: bool,
+    /// Whether the volume has no stated size, so that its tasks must never find it full.
+    #[serde(skip_serializing_if = "is_default")]
+    pub doubles: bool,
     /// The other machines that have a record of a copy. The primary brings them in sync, and removes all others.
     pub others: BTreeMap<PeerId, Member>,
     pub intent: Intent,
@@ -128,6 +131,12 @@ pub struct CopyReport {
     /// On the primary, whether the file system is smaller than the device until all of the volume's tasks have stopped.
     #[serde(skip_serializing_if = "is_default")]
     pub awaits_growth: bool,
+    /// On the primary, whether the file system is smaller than the device although its mount has tried to grow it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_failed_to_grow: bool,
+    /// On the primary, whether the file system cannot grow while a task or a restore uses it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub grows_only_unused: bool,
 }
 
 /// How much a file system can hold, and how much of that is used.
