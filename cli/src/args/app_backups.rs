@@ -43,14 +43,8 @@ pub struct RestoreApp {
     #[arg(long, conflicts_with = "dry_run")]
     pub background: bool,
     /// Follow the app's last restore, instead of beginning one.
-    #[arg(long, conflicts_with_all = ["from", "revision", "target", "dry_run", "background"])]
+    #[arg(short, long, conflicts_with_all = ["from", "revision", "target", "dry_run", "background"])]
     pub follow: bool,
-    /// Cancel the running restore. The app gets its earlier data back, and starts again.
-    #[arg(long, conflicts_with_all = ["from", "revision", "target", "dry_run", "background", "follow"])]
-    pub cancel: bool,
-    /// With --cancel, end the restore without going back. The volumes may then not agree.
-    #[arg(long, requires = "cancel")]
-    pub force: bool,
     /// Maximum time to wait for the tasks.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = human::duration)]
     pub timeout: Duration,

@@ -50,9 +50,23 @@ pub enum App {
 Examples:
   rialto app restore shop                   # the newest backup of the whole app
   rialto app restore shop --from 4f2a91c3 --dry-run
-  rialto app restore shop --from volumes    # each volume's newest backup, with the present revision
-  rialto app restore shop --cancel")]
+  rialto app restore shop --from volumes    # each volume's newest backup, with the present revision")]
     Restore(super::RestoreApp),
+    /// Cancel an app's restore. The app gets its earlier data back, and starts again.
+    #[command(after_help = "\
+Examples:
+  rialto app cancel shop")]
+    Cancel {
+        /// App that is being restored.
+        #[arg(value_name = "APP")]
+        app: String,
+        /// End the restore without going back. The app stays stopped, and its volumes may not agree.
+        #[arg(short, long)]
+        force: bool,
+        /// Do not ask for confirmation.
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Prove that an app's backups restore, in an isolated copy that is removed afterwards.
     #[command(after_help = "\
 Examples:

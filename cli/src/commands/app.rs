@@ -39,6 +39,7 @@ pub async fn app(client: &Client, out: Output, command: App) -> Result<(), Failu
         App::Backup { app } => app_backups::back_up(client, out, &app).await,
         App::Backups { app, place } => app_backups::list(client, out, &app, place).await,
         App::Restore(restore) => app_backups::restore(client, out, restore).await,
+        App::Cancel { app, force, yes } => app_backups::cancel_restore(client, out, &app, (force, yes)).await,
         App::Drill(drill) => app_backups::drill(client, out, drill).await,
     }
 }

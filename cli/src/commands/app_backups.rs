@@ -12,7 +12,7 @@ use crate::args::{self, Drill, Format};
 use crate::exit::{Exit, Failure, is_unknown_route};
 use crate::output::{Output, one_line, pass, printable, report};
 use crate::{human, table};
-pub use restore::restore;
+pub use restore::{cancel_restore, restore};
 
 pub async fn back_up(client: &Client, out: Output, app: &str) -> Result<(), Failure> {
     let hint = format!("`rialto backups ls --app {app}` shows whether the backup was stored");

@@ -27,15 +27,16 @@ impl View<'_> {
 
     fn hold_finding(&self, app: &str, restore: &Restore) -> Option<Finding> {
         let wait = restore.holds_app().then(|| self.restore_wait(app, restore))?;
-        let command = format!("{} app restore {app}", cli_for(self.namespace));
+        let cli = cli_for(self.namespace);
+        let command = format!("{cli} app restore {app}");
         if !wait.is_stalled {
             let finding = self.of_restore(Finding::RESTORE_RUNNING, app, &wait.text);
             return Some(finding.cured_by(format!("`{command} --follow` waits for its end")));
         }
 
         Some(self.of_restore(Finding::RESTORE_STALLED, app, &wait.text).cured_by(format!(
-            "`{command}` replaces it, and creates the volumes of machines that are down anew; `--cancel` goes back to \
-             the earlier data, and `--cancel --force` leaves the volumes as they are"
+            "`{command}` replaces it, and creates the volumes of machines that are down anew; `{cli} app cancel {app}` goes \
+             back to the earlier data, or with --force leaves the volumes as they are"
         )))
     }
 

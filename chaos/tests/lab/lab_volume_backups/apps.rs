@@ -163,6 +163,7 @@ fn a_restore_outlives_its_peer_and_another_peer_can_cancel_one() {
 
     begin_and_hold(&cluster.lab);
     assert_fails(&cluster.try_deploy(&APP.replace("NUMBER", "3").replace("OPTIONS", "")), "is being restored");
+    assert_fails(&cluster.rialto("wait shop --timeout 1s"), "replaces volume shop/files");
 
     cluster.lab.machine_mut(owner).kill_peer();
     fs::rename(&aside, &pack).unwrap();
@@ -172,7 +173,7 @@ fn a_restore_outlives_its_peer_and_another_peer_can_cancel_one() {
 
     cluster.deploy_version("3", "");
     begin_and_hold(&cluster.lab);
-    let cancelled = cluster.lab.machine(other).done(&["app", "restore", "shop", "--cancel"]).unwrap();
+    let cancelled = cluster.lab.machine(other).done(&["app", "cancel", "shop"]).unwrap();
     assert!(cancelled.stderr.contains("has the same data and revision as before"), "{cancelled:?}");
     assert_eq!(cluster.versions(), "3 3 3");
 }

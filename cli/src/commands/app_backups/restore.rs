@@ -1,4 +1,4 @@
-//! `rialto app restore`. The cluster does the work, so the command may lose its peer and follow the restore again.
+//! `rialto app restore` and `rialto app cancel`. The cluster does the work, so the command may lose its peer and follow the restore again.
 
 use std::time::Duration;
 
@@ -21,24 +21,7 @@ const RECONNECT_TIME: Duration = Duration::from_secs(30);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 
 pub async fn restore(client: &Client, out: Output, asked: RestoreApp) -> Result<(), Failure> {
-    let RestoreApp {
-        app,
-        from,
-        revision,
-        place,
-        dry_run,
-        yes,
-        detach,
-        background,
-        follow: is_follow,
-        cancel,
-        force,
-        timeout,
-    } = asked;
-    if cancel {
-        return cancel_restore(client, out, &app, (force, yes)).await;
-    }
-
+    let RestoreApp { app, from, revision, place, dry_run, yes, detach, background, follow: is_follow, timeout } = asked;
     let mut body = AppRestoreBody::default();
     body.from = Some(from);
     body.revision = revision;
@@ -70,7 +53,9 @@ pub async fn restore(client: &Client, out: Output, asked: RestoreApp) -> Result<
     };
     report(format!("restored {app}"));
     if let Some(undo) = &undo {
-        report(format!("for {REPLACED_HOURS} hours, `{}` undoes this", one_line(undo)));
+        // A restore that the user follows may have ended long ago.
+        let since = if is_follow { " from its end" } else { "" };
+        report(format!("for {REPLACED_HOURS} hours{since}, `{}` undoes this", one_line(undo)));
     }
     out.data(&json!({ "undo": undo, "change": id }), String::new)?;
     if detach {
@@ -87,7 +72,12 @@ pub async fn restore(client: &Client, out: Output, asked: RestoreApp) -> Result<
     Deadline::enforce(timeout, wait).await
 }
 
-async fn cancel_restore(client: &Client, out: Output, app: &str, (force, yes): (bool, bool)) -> Result<(), Failure> {
+pub async fn cancel_restore(
+    client: &Client,
+    out: Output,
+    app: &str,
+    (force, yes): (bool, bool),
+) -> Result<(), Failure> {
     if force && prompt::is_interactive() {
         prompt::confirm(&format!("end the restore of {app}, although its volumes may not agree?"), yes)?;
     }

@@ -85,6 +85,8 @@ pub use volume_moves::*;
 pub use volume_snapshots::*;
 pub use volumes::*;
 
+pub use crate::model::outcome::{ChangeState, ErrorCode};
+
 /// The maximum number of objects that one message names.
 const LISTED_MAX: usize = 20;
 
@@ -149,25 +151,6 @@ pub struct ErrorBody {
     /// The location of the error: `file:line:column`, a field or a machine.
     #[serde(default, rename = "where")]
     pub place: Option<String>,
-}
-
-/// The kind of an error, which determines its HTTP status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum ErrorCode {
-    Invalid,
-    Unauthorized,
-    Denied,
-    NotFound,
-    Conflict,
-    /// No known machine could ever run the task.
-    Unplaceable,
-    TimedOut,
-    /// The machine that has the requested data is unreachable.
-    Unreachable,
-    Busy,
-    NotSupported,
-    Internal,
 }
 
 impl ErrorCode {

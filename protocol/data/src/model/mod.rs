@@ -83,6 +83,7 @@ pub mod namespace;
 pub mod network;
 pub mod one_off;
 pub mod options;
+pub(crate) mod outcome;
 pub mod place;
 pub mod placement;
 pub mod policy;

@@ -43,7 +43,7 @@ pub(in crate::brain) fn check_restore(env: &Env, app: &AppId, change: &ChangeId)
 fn being_restored(namespace: &str, app: &str) -> RequestError {
     let cli = cli_for(namespace);
     RequestError::Denied(format!(
-        "{app} is being restored; `{cli} app restore {app} --follow` waits for that, and `--cancel` ends it"
+        "{app} is being restored; `{cli} app restore {app} --follow` waits for that, and `{cli} app cancel {app}` ends it"
     ))
 }
 

@@ -1,7 +1,6 @@
 //! Tests what waits for the restore of a whole app, on one machine.
 
 use super::*;
-use crate::api::ChangeState;
 use crate::api::findings::Finding;
 use crate::event::{ClientRequest, RestoreChange, TaskReport};
 use crate::model::ClaimState;
@@ -9,7 +8,6 @@ use crate::model::access::{Role, Scope};
 use crate::model::restore::{Release, Restore, RestoreSource, RestoreUpdate, VolumeRestore};
 use crate::model::snapshots::{Origin, Snapshot};
 use crate::model::volume::{Named, VolumeMount};
-use crate::view::{Definition, ResultWatch};
 
 const RESTORE: ChangeId = ChangeId([9; 16]);
 
@@ -107,11 +105,10 @@ fn a_restore_stops_a_task_that_is_about_to_start_but_none_that_runs() {
 }
 
 #[test]
-fn snapshots_backups_and_waits_respect_the_hold_until_it_ends() {
+fn snapshots_and_backups_respect_the_hold_until_it_ends() {
     let mut driver = stopped_shop();
     begin(&mut driver);
     let snapshots = [source(), Snapshot::new(2, 2, Origin::Restore), Snapshot::new(3, 3, Origin::Schedule)];
-    let mut watch = ResultWatch::default();
 
     for is_held in [true, false] {
         let view = driver.brain.view(driver.now);
@@ -122,8 +119,6 @@ fn snapshots_backups_and_waits_respect_the_hold_until_it_ends() {
         assert_eq!(view.removal_hold(&view.volume("data", None).unwrap()).is_some(), is_held);
         assert_eq!(view.data_hold("shop").is_some(), is_held);
 
-        let result = view.watch_definition("shop", &Definition::Services(Vec::new()), &mut watch).unwrap();
-        assert_eq!(result.state == ChangeState::Open, is_held, "{result:?}");
         complete(&mut driver, Release::Started(None));
     }
 }

@@ -53,7 +53,7 @@ pub(super) async fn restored(
 }
 
 /// Follows a restore that a user has cancelled, and fails if that came too late.
-pub(super) async fn cancelled(
+pub(super) async fn cancellation(
     api: &Shared,
     app: &str,
     id: ChangeId,
@@ -102,10 +102,10 @@ async fn until_released(api: &Shared, app: &str, id: ChangeId, audience: &Audien
                 stalled_since = Some(Instant::now());
             }
             Some(since) if since.elapsed() > STALL_PATIENCE => {
-                let command = format!("{} app restore {app}", cli_for(api.namespace()));
+                let cli = cli_for(api.namespace());
                 let hint = format!(
-                    "it continues when it can, and {app} stays stopped until then; another `{command}` takes its place, \
-                     and `{command} --cancel --force` ends it"
+                    "it continues when it can, and {app} stays stopped until then; another `{cli} app restore` takes its place, \
+                     and `{cli} app cancel {app} --force` ends it"
                 );
                 return Err(Problem::new(ErrorCode::TimedOut, text).at(RESTORE_VERDICT).hint(hint));
             }

@@ -112,7 +112,7 @@ pub async fn cancel(
     let recorded = record(&api, &app, id, update).await;
     recorded.map_err(|problem| conflict(problem.into_body().message).hint(follow::how_to_follow(&api, &app)))?;
 
-    respond(&api, |api, audience| async move { follow::cancelled(&api, &app, id, &audience).await })
+    respond(&api, |api, audience| async move { follow::cancellation(&api, &app, id, &audience).await })
 }
 
 /// The ID of an app's last restore, and whether it still holds the app.

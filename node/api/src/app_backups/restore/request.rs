@@ -75,8 +75,8 @@ pub(super) async fn begin(
 
     if let Some((running, false)) = &present.unfinished {
         if running.source != source || running.withdrawal.is_some() {
-            let hint =
-                format!("wait for it with `{} app restore {app} --follow`, or add --cancel", cli_for(api.namespace()));
+            let cli = cli_for(api.namespace());
+            let hint = format!("`{cli} app restore {app} --follow` waits for it, and `{cli} app cancel {app}` ends it");
             return Err(conflict(format!("a restore of {app} is already running")).hint(hint));
         }
         audience.note(format!("{} has already begun this restore", running.author)).await;

@@ -52,7 +52,7 @@ kinds! {
     ROLLOUT_FAILED = "rollout_failed", Serious, Some(10), "see `rialto rollout status`";
     CHANGE_CONFLICT = "change_conflict", Warning, None, "deploy the app again";
     RESTORE_RUNNING = "restore_running", Warning, None, "wait for it with `rialto app restore --follow`";
-    RESTORE_STALLED = "restore_stalled", Serious, Some(25), "run `rialto app restore` again, or add `--cancel`";
+    RESTORE_STALLED = "restore_stalled", Serious, Some(25), "run `rialto app restore` again, or `rialto app cancel`";
     RESTORE_FAILED = "restore_failed", Serious, Some(10), "restore or deploy the app again";
     JOB_FAILED = "job_failed", Serious, Some(10), "see `rialto logs`";
     SOURCE_FAILED = "source_failed", Serious, Some(10), "see `rialto source ls`";

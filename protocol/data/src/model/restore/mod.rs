@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 
 use super::AppSpec;
 use super::access::Role;
+use super::outcome::{ChangeState, ErrorCode};
 use super::setting::Topic;
-use crate::api::{ChangeState, ErrorCode};
 use crate::base::ids::{ChangeId, PeerId, VolumeId};
 pub use update::RestoreUpdate;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{PastRestore, Release, Restore, RestoreEnd, Stage, VolumeRestore, Withdrawal};
-use crate::api::{ChangeState, listed};
 use crate::base::ids::VolumeId;
+use crate::model::outcome::ChangeState;
 
 /// The number of notes that a record keeps.
 pub(super) const NOTES_MAX: usize = 16;
@@ -180,7 +180,7 @@ impl Restore {
         match touched.len() {
             _ if self.is_complete() => "all volumes have the restored data".into(),
             0 => "no volume is known to have changed".into(),
-            _ => format!("the volumes may not agree, because it has worked on {}", listed(touched)),
+            _ => format!("the volumes may not agree, because it has worked on {}", bounded(&touched.join(", "))),
         }
     }
 
