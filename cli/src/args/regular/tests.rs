@@ -111,7 +111,9 @@ fn faults(root: &Command) -> Vec<String> {
             let value = flag.get_value_names().and_then(|names| names.first()).map(|name| name.as_str());
             require(flag.get_visible_aliases().is_none_or(|all| all.is_empty()), "the help shows one spelling");
             for (regular, synonyms) in FLAGS {
-                require(!synonyms.split(' ').any(|synonym| synonym == long), &format!("use --{regular}"));
+                // The released `app restore --detach` returns only with the data restored, and programs rely on that.
+                let is_other_meaning = (path.as_str(), long) == ("app restore", "background");
+                require(is_other_meaning || !synonyms.split(' ').any(|one| one == long), &format!("use --{regular}"));
             }
             if let Some((_, letter)) = LETTERS.iter().find(|(name, _)| *name == long) {
                 require(flag.get_short() == Some(*letter), &format!("its letter is -{letter}"));
