@@ -64,6 +64,8 @@ pub enum Input {
     RequestsEnded(ClaimId),
     /// The bytes that are left on the data directory's disk.
     DiskFree(u64),
+    /// The bytes that are left on the volumes' disk. It is sent only if that is another than the data directory's.
+    VolumeDiskFree(u64),
     /// The state of one of this machine's copies of a block volume has changed.
     Copy {
         volume: VolumeId,

@@ -106,6 +106,7 @@ impl From<Input> for Trigger {
             Input::LinkProbed { peer, is_unacknowledged } => Trigger::LinkProbed { peer, is_unacknowledged },
             Input::RequestsEnded(claim) => Trigger::RequestsEnded(claim),
             Input::DiskFree(bytes) => Trigger::DiskFree(bytes),
+            Input::VolumeDiskFree(bytes) => Trigger::VolumeDiskFree(bytes),
             Input::Copy { volume, report } => Trigger::Copy { volume, report },
             Input::CopySupport(support) => Trigger::CopySupport(support),
             Input::SoleVoter(voter) => Trigger::SoleVoter(voter),

@@ -99,6 +99,8 @@ pub enum Trigger {
     DiskMeasured { namespace: String, measured: DiskMeasurement },
     /// The bytes that are left on the data directory's disk.
     DiskFree(u64),
+    /// The bytes that are left on the volumes' disk. It is sent only if that is another than the data directory's.
+    VolumeDiskFree(u64),
     /// What this machine's proxy has seen since the previous sample. The driver takes one every
     /// [`SAMPLE_MS`](crate::model::traffic::SAMPLE_MS) while [a service needs it](crate::view::View::sampled_services). It is
     /// empty if the machine has no proxy.

@@ -73,8 +73,8 @@ impl View<'_> {
         configured.or_else(recorded).or_else(default)
     }
 
-    /// The free bytes of a machine's disk, as it has last reported them.
+    /// The free bytes of the disk with a machine's volumes, as it has last reported them.
     pub fn free_disk_of(&self, machine: &PeerId) -> Option<u64> {
-        self.brain.index().vitals.get(machine)?.signed.vitals.disk_free()
+        self.brain.index().vitals.get(machine)?.signed.vitals.volume_disk_free()
     }
 }

@@ -2,6 +2,7 @@
 //! replenishes the reserve of disk space.
 
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,8 +125,16 @@ async fn measure(cx: &Context, monitor: &Monitor, reported: &mut Description) ->
     }
 }
 
-/// Tells the brain how much space the data directory's disk has left.
+/// Tells the brain how much space the disks of the data directory and of the volumes have left.
 pub fn report_free_space(cx: &Context) {
+    let volumes = cx.data.join("volumes");
+    let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
+    if device(&volumes) != device(&cx.data)
+        && let Some(bytes) = available_bytes(&volumes)
+    {
+        let _ = cx.inputs.try_send(Input::VolumeDiskFree(bytes));
+    }
+
     if let Some(bytes) = available_bytes(&cx.data) {
         // If the brain is busy, it gets the next measurement.
         let _ = cx.inputs.try_send(Input::DiskFree(bytes));

@@ -115,6 +115,8 @@ pub struct ClockReport {
 const DISK_FULL: &str = "disk_full";
 /// The entry with the disk's free space, in MiB.
 const DISK_FREE: &str = "disk_free";
+/// The same for the volumes, if they have a disk of their own.
+const VOLUME_DISK_FREE: &str = "volume_disk_free";
 
 impl ClockReport {
     #[doc(hidden)]
@@ -136,6 +138,19 @@ impl ClockReport {
     #[doc(hidden)]
     pub fn disk_free(&self) -> Option<u64> {
         self.used.0.get(DISK_FREE).map(|mebibytes| mebibytes.saturating_mul(1 << 20))
+    }
+
+    #[doc(hidden)]
+    pub fn set_volume_disk_free(&mut self, bytes: u64) {
+        // Without an entry, the space of the other disk would count.
+        self.used.set(VOLUME_DISK_FREE, (bytes >> 20).max(1));
+    }
+
+    /// The free bytes of the disk that has the machine's volumes.
+    #[doc(hidden)]
+    pub fn volume_disk_free(&self) -> Option<u64> {
+        let own = self.used.0.get(VOLUME_DISK_FREE).map(|mebibytes| mebibytes.saturating_mul(1 << 20));
+        own.or_else(|| self.disk_free())
     }
 }
 

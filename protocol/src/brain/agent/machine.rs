@@ -67,6 +67,14 @@ impl Agent {
         }
     }
 
+    pub(in crate::brain) fn volume_space_measured(&mut self, bytes: u64) {
+        self.volume_disk_free = Some(bytes);
+    }
+
+    pub(crate) fn volume_disk_free(&self) -> Option<u64> {
+        self.volume_disk_free
+    }
+
     pub(crate) fn disk_free(&self) -> Option<u64> {
         self.disk_free
     }

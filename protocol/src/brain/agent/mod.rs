@@ -150,6 +150,8 @@ pub(crate) struct Agent {
     disk_full: bool,
     /// The bytes that are left on the disk, once they have been measured.
     disk_free: Option<u64>,
+    /// The same for the volumes, if they have a disk of their own.
+    volume_disk_free: Option<u64>,
     null: bool,
     /// The executor has reported all tasks left by earlier runs of this peer.
     found: bool,

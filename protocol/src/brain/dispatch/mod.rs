@@ -76,6 +76,7 @@ impl Brain {
             Trigger::Sample(sample) => self.agent.sampled(env, &sample),
             Trigger::DiskMeasured { namespace, measured } => self.agent.disk_measured(env, &namespace, &measured),
             Trigger::DiskFree(bytes) => self.agent.free_space_measured(env, bytes),
+            Trigger::VolumeDiskFree(bytes) => self.agent.volume_space_measured(bytes),
             Trigger::Traffic(samples) => {
                 self.agent.proxy_sampled(env, samples);
                 self.steward.resize_by_traffic(env);

@@ -203,6 +203,9 @@ impl Gossip {
         if let Some(bytes) = agent.disk_free() {
             vitals.set_disk_free(bytes);
         }
+        if let Some(bytes) = agent.volume_disk_free() {
+            vitals.set_volume_disk_free(bytes);
+        }
         self.vitals.unsigned = Some(vitals.clone());
         env.cx.emit(Action::SignVitals { vitals });
     }
