@@ -76,7 +76,7 @@ pub async fn rotate(
     // Older peers do not tell whether they have the new secret.
     let feature = "the rotation of a password".into();
     api.handle.request(Request::RequireProtocol { protocol: PROTOCOL_V6, feature }).await?;
-    let rotation = Rotation::begin(&Scoped::new(&api.context, api.namespace()), &name, value).await?;
+    let rotation = Rotation::begin(&Scoped::new(&api.context, api.namespace()), &name, value, force).await?;
 
     let (lines, response) = Lines::open();
     background::spawn(async move {
@@ -131,7 +131,8 @@ async fn run(
     let mut is_complete = skipped.is_empty();
     for repository in rotation.repositories().await? {
         let location = &repository.location;
-        if skipped.contains(location) {
+        // The other secret may have the old password, whose key must then stay.
+        if repository.has_other_secret || skipped.contains(location) {
             continue;
         }
         match rotation.remove_old_keys(&repository).await {

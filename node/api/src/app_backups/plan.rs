@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::try_join_all;
 use rialto_node_base::background::spawn_blocking;
+use rialto_node_workers::volume_backups::manifests::Manifests;
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::model::AppSpec;
@@ -17,7 +18,7 @@ use rialto_recovery::api::{BackupPlace, LATEST, Source, VOLUMES, VOLUMES_MAX};
 use rialto_recovery::manifest::own_secrets;
 
 use super::steps::conflict;
-use super::{Audience, backup, prefixed};
+use super::{Audience, backup, prefixed, scoped};
 use crate::apps::admission::{Secrets, sizes};
 use crate::apps::no_such_app;
 use crate::apps::resolve::Lookups;
@@ -115,16 +116,26 @@ impl Plan {
 
     async fn of_backup(api: &Shared, app: &str, id: &str, place: BackupPlace) -> Result<Self, Problem> {
         let named = place.target.clone().zip(place.secret.clone());
-        let (backup, manifest) = backup::open(api, app, place).await?.read(id).await?;
+        let (target, secret) = backup::locate(api, app, place).await?;
+        let place = (target.clone(), secret.clone());
+        let (backup, manifest) = Manifests::open(&scoped(api), app, place, false).await?.read(id).await?;
         let from = backup.short_id();
         let damaged = || conflict(format!("backup {from} is damaged"));
         if manifest.spec.single_run || manifest.spec.drill_mark().is_some() {
             return Err(damaged());
         }
+
         let mut secrets = BTreeMap::new();
-        for (name, value) in manifest.secrets {
-            secrets.insert(name, STANDARD.decode(value).map_err(|_| damaged())?);
+        for (name, value) in &manifest.secrets {
+            secrets.insert(name.clone(), STANDARD.decode(value).map_err(|_| damaged())?);
         }
+        // The password may have been rotated since the backup. The value that has just opened it is known to work.
+        if let Some(name) = manifest.repository_secret(app, &target)
+            && let Some(value) = api.secrets.read(qualify(api.namespace(), &secret)).await?
+        {
+            secrets.insert(name.into(), value);
+        }
+
         let summary = format!("backup {from} of {}, with its revision", rfc3339(backup.at));
         let volumes = manifest.volumes;
         Ok(Self {
@@ -257,7 +268,11 @@ async fn find_backup(
 
 /// Fails if a deploy of this spec would be refused, or lacks an image or shipped content.
 pub async fn check_deploy(api: &Shared, app: &str, spec: &AppSpec, secrets: &Secrets) -> Result<(), Problem> {
-    api.check_deploy(app, spec, sizes(secrets), Vec::new()).await?;
+    // A restore that takes the place of a stalled one is not refused for the hold of that one.
+    let asked = app.to_string();
+    let last_restore = api.read(move |view| view.restore_of(&asked).map(|restore| restore.id)).await?;
+    api.check_deploy_as(last_restore, app, spec, sizes(secrets), Vec::new()).await?;
+
     api.check_images(app, spec, Lookups::new()).await?;
     let mounts = spec.services.values().flat_map(|service| &service.container.mounts.shipped);
     let shipped: Vec<(String, String)> = mounts.map(|mount| (mount.image(app), mount.source.clone())).collect();
