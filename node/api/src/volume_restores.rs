@@ -3,6 +3,7 @@
 //! The volume's machine serves the session. For a new volume, it extracts the archive first and records the volume last,
 //! so no task sees it empty. Until then the directory has the deletion mark, and a crash leaves nothing behind.
 
+pub(crate) mod exchange;
 pub(crate) mod from;
 mod revert;
 pub(crate) mod room;

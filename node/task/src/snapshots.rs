@@ -4,6 +4,7 @@
 //! name only once it is complete and durable, and loses it before it is deleted. A reader also keeps its snapshot
 //! through the deletion of the volume, and the last one completes that deletion.
 
+mod exchange;
 mod replaced;
 mod taking;
 #[cfg(test)]
@@ -149,7 +150,7 @@ impl VolumeStore {
     pub fn open_snapshot(&self, volume: VolumeId, id: &str) -> io::Result<(Snapshot, SnapshotReader)> {
         let (snapshot, dir) = self.find_snapshot(volume, id)?;
         match self.reader(volume, dir) {
-            Ok(reader) if reader.dir.exists() => Ok((snapshot, reader)),
+            Ok(reader) if reader.dir.exists() => exchange::require_unspent(&reader.dir).map(|()| (snapshot, reader)),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             // A deletion came first.
             _ => Err(no_such_snapshot(id)),

@@ -40,6 +40,21 @@ impl Snapshots {
         Ok(all.into_iter().filter(|one| one.origin == Origin::Restore).map(|one| one.id).collect())
     }
 
+    /// Makes the data of a snapshot that of its plain volume, without a copy. The snapshot can then only be
+    /// deleted. Until it is, a repetition succeeds and changes nothing.
+    pub async fn put_back(&self, volume: VolumeId, id: &str) -> io::Result<()> {
+        let store = self.0.store.clone();
+        let id = id.to_owned();
+        on_thread(move || store.put_back(volume, &id)).await
+    }
+
+    /// Reverses [`Self::put_back`], if that has happened.
+    pub async fn set_aside(&self, volume: VolumeId, id: &str) -> io::Result<()> {
+        let store = self.0.store.clone();
+        let id = id.to_owned();
+        on_thread(move || store.set_aside(volume, &id)).await
+    }
+
     /// Prepares to keep the data of a volume that no task uses. Returns `None` if the volume is empty, unless
     /// `keeps_empty`. It fails if the data takes more than `room` bytes.
     pub async fn prepare_undo(

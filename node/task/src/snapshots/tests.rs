@@ -84,6 +84,75 @@ fn replaced_data_stays_wherever_its_restore_is_interrupted() {
     }
 }
 
+/// Replaces the data with one file, as a restore does. Returns the ID of the snapshot with the earlier data.
+fn restore(store: &VolumeStore) -> String {
+    let snapshot = Snapshot::new(1, 5, Origin::Restore);
+    let _reservation = store.reserve_snapshot(ID, &snapshot).unwrap();
+    keep_replaced(&store.dir(ID), &store.data(ID)).unwrap();
+    fs::create_dir(store.data(ID)).unwrap();
+    fs::write(store.data(ID).join("restored"), "2").unwrap();
+
+    // The stamp must not vouch for the earlier directory.
+    fs::remove_file(store.dir(ID).join("stamp")).unwrap();
+    snapshot.id
+}
+
+#[test]
+fn earlier_data_goes_back_without_a_copy_however_often_that_is_repeated() {
+    let (_data, store) = with_data();
+    let earlier = crate::presence::identity(&store.data(ID)).unwrap();
+    let kept = restore(&store);
+
+    for _ in 0..2 {
+        store.put_back(ID, &kept).unwrap();
+        store.sweep(|| Some(BTreeSet::from([ID]))).unwrap();
+        assert_eq!(crate::presence::identity(&store.data(ID)).unwrap(), earlier);
+        assert!(store.open_snapshot(ID, &kept).is_err(), "it has the restored data");
+    }
+
+    store.delete_snapshot(ID, &kept, || ()).unwrap();
+    assert_eq!(fs::read(store.data(ID).join("rows")).unwrap(), vec![1; 100_000]);
+    assert_eq!(store.put_back(ID, &kept).unwrap_err().kind(), io::ErrorKind::NotFound, "nothing proves the return");
+}
+
+#[test]
+fn a_later_restore_finds_the_earlier_data_in_its_snapshot_again() {
+    let (_data, store) = with_data();
+    let kept = restore(&store);
+    store.put_back(ID, &kept).unwrap();
+
+    for _ in 0..2 {
+        store.set_aside(ID, &kept).unwrap();
+        assert_eq!(rows(&store.open_snapshot(ID, &kept).unwrap().1), vec![1; 100_000]);
+        assert!(store.data(ID).join("restored").exists());
+    }
+
+    store.put_back(ID, &kept).unwrap();
+    assert!(store.data(ID).join("rows").exists());
+}
+
+#[test]
+fn a_return_waits_for_users_and_succeeds_only_with_the_earlier_directory() {
+    let (data, store) = with_data();
+    fs::remove_file(store.data(ID).join("rows")).unwrap();
+    let kept = restore(&store);
+
+    let task = mounts::reading(&store.dir(ID)).unwrap();
+    assert_eq!(store.put_back(ID, &kept).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+    drop(task);
+    let reader = store.open_snapshot(ID, &kept).unwrap();
+    assert_eq!(store.put_back(ID, &kept).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+    drop(reader);
+
+    store.put_back(ID, &kept).unwrap();
+    assert!(!store.is_missing(ID), "the volume was empty before");
+
+    fs::rename(store.data(ID), data.path().join("away")).unwrap();
+    fs::create_dir(store.data(ID)).unwrap();
+    assert!(store.put_back(ID, &kept).is_err() && store.set_aside(ID, &kept).is_err());
+    assert!(!store.data(ID).join("restored").exists());
+}
+
 #[test]
 fn a_snapshot_keeps_its_contents_and_counts_as_used_space() {
     let (data, store) = with_data();

@@ -18,6 +18,7 @@ use crate::app_backups::steps::{self, Transfer, conflict};
 use crate::http::error::Problem;
 use crate::http::extract::{NoOptions, Options, Segments};
 use crate::http::principal::Identity;
+use crate::volume_restores::exchange;
 use crate::{volume_restores, volume_snapshots, volumes};
 
 /// The attempts after which a restore goes back, even if they have all been interrupted. It may be what stops the peer.
@@ -97,7 +98,13 @@ impl Attempt {
         let is_unchanged = earlier == EarlierData::InPlace;
         let kept = if let EarlierData::InSnapshot(kept) = earlier { Some(kept) } else { None };
         let snapshots = BTreeSet::from_iter(found.snapshots);
-        self.record(RestoreUpdate::Attempt { volume: name.clone(), present: found.id, snapshots, kept }).await?;
+        let attempt = RestoreUpdate::Attempt { volume: name.clone(), present: found.id, snapshots, kept: kept.clone() };
+        self.record(attempt).await?;
+
+        // The restore whose place this one has taken may have put the earlier data back without recording that.
+        if let Some(kept) = &kept {
+            exchange::set_aside(&self.api, &plan, kept).await?;
+        }
 
         let place = self.duty.restore.source.place.as_ref().filter(|_| volume.is_at_named_place);
         let must_keep = is_unchanged && !volume.may_discard;
@@ -150,14 +157,16 @@ impl Attempt {
                 }
 
                 let plan = steps::place(&self.api, name, None).await?;
+                let is_back = exchange::put_back(&self.api, &plan, &kept).await?;
                 let transfer = Transfer { of: name, from: &kept, place: None, must_keep: false };
-                if self.transfer(plan, transfer).await?.is_none() {
+                if !is_back && self.transfer(plan, transfer).await?.is_none() {
                     return Ok(());
                 }
             }
         }
 
-        // The snapshots of both directions would only crowd out those of other restores.
+        // The snapshots of both directions would only crowd out those of other restores. A repetition needs them, so
+        // they go only after the record.
         let spent = self.find(name).await?.snapshots;
         self.record(RestoreUpdate::Returned { volume: name.into() }).await?;
         for id in
