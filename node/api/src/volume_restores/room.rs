@@ -118,7 +118,14 @@ pub(crate) async fn check(
             (format!("its size leaves space for {}", shown(bytes)), "deploy it with a larger `size`")
         }
         Shortage::Disk(bytes) => {
-            (format!("{} has {} of free disk space for it", destination.machine, shown(bytes)), "free some space there")
+            // An undo is the usual case: the disk has room for the snapshot and the present data, but not for a third copy.
+            let remedy = if content.is_snapshot && destination.existing.is_some() && !destination.is_block {
+                "the snapshot is copied while the present data stays, so free some space there, or delete the files in \
+                 the volume that you no longer need"
+            } else {
+                "free some space there"
+            };
+            (format!("{} has {} of free disk space for it", destination.machine, shown(bytes)), remedy)
         }
         Shortage::Quota(bytes) => (
             format!("the namespace's disk limit leaves space for {}", shown(bytes)),

@@ -47,6 +47,9 @@ const DEPTH_MAX: usize = 256;
 const LINKS_MAX: usize = 1 << 18;
 /// The most directories and symlinks whose times are kept. Further ones get the time of the extraction.
 const DATED_MAX: usize = 1 << 18;
+/// Follows the error of a restore that has run out of space.
+const FULL_ADVICE: &str = "; the machine needs disk space for the new data beside the present data, so free some there, \
+                           or raise the volume's `size` if that is the limit";
 
 /// Sends the file or directory at `path` as an archive, under its own name.
 pub fn read(root: &File, path: &str, connection: &mut Connection) -> Result<(), Failed> {
@@ -245,7 +248,14 @@ pub fn write(
             };
         };
         let link = member.link.as_deref().filter(|_| member.kind.is_hard_link());
-        let unwritable = |error| at(&format!("/{}", to.display()), error);
+        let unwritable = |error: io::Error| {
+            let is_volume_full = owners == Owners::Volume && error.kind() == io::ErrorKind::StorageFull;
+            let mut failure = at(&format!("/{}", to.display()), error);
+            if is_volume_full {
+                failure.message.push_str(FULL_ADVICE);
+            }
+            failure
+        };
         if let Some(first) = link.map(target).transpose()?.flatten() {
             return link_to(root, &first, &to).map_err(unwritable);
         }
