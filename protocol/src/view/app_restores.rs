@@ -245,9 +245,14 @@ impl View<'_> {
         Some(result)
     }
 
+    /// Whether a peer reads the records of restores. An older one also replaces a volume whose data it cannot keep.
+    pub fn knows_app_restores(&self, peer: &PeerId) -> bool {
+        self.brain.state().supports(peer, PROTOCOL_V6)
+    }
+
     /// The machines whose peers do not know that a restore holds its app.
     pub fn machines_ignoring_restores(&self) -> Vec<String> {
-        let older = self.brain.members().live().filter(|peer| !self.brain.state().supports(peer, PROTOCOL_V6));
+        let older = self.brain.members().live().filter(|peer| !self.knows_app_restores(peer));
         older.map(|peer| self.name_of(&peer)).collect()
     }
 }

@@ -125,7 +125,7 @@ pub struct Transfer<'a> {
     pub from: &'a str,
     /// The place of that backup, unless it is the usual one.
     pub place: Option<&'a Place>,
-    /// Whether the transfer fails if the earlier data cannot stay.
+    /// Whether the transfer fails if the earlier data cannot stay. An older machine only warns.
     pub must_keep: bool,
 }
 
@@ -141,7 +141,11 @@ pub async fn transfer(
     body.machine = Some(plan.peer.hex());
     body.from_target = place.cloned();
     body.reports_kept = true;
-    body.must_keep = must_keep;
+
+    // An older peer would refuse the whole request.
+    let peer = plan.peer;
+    body.must_keep = must_keep && api.read(move |view| view.knows_app_restores(&peer)).await?;
+
     let restoring = async {
         let name = Segment(plan.name.clone());
         let response =

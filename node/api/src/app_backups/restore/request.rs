@@ -10,6 +10,7 @@ use rialto_protocol::event::RestoreChange;
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::namespace::{cli_for, qualify};
 use rialto_protocol::model::restore::{AppBefore, Restore, RestoreSource, VolumeRestore};
+use rialto_protocol::model::snapshots::{Origin, REPLACED_MAX};
 use rialto_protocol::view::View;
 use rialto_recovery::api::{AppRestoreBody, Source};
 use rialto_recovery::revision::{jobs_that_run, size_of_volume, stays_stopped};
@@ -210,7 +211,12 @@ fn consequences(view: View<'_>, app: &str, names: &[String]) -> Result<(Vec<Volu
         }
 
         let former = view.volume(name, None).ok();
-        let may_create = view.plan_restore(name, None)?.existing.is_none();
+        let destination = view.plan_restore(name, None)?;
+        let may_create = destination.existing.is_none();
+        if !may_create && !view.knows_app_restores(&destination.peer) {
+            require_room_for_undo(view, name)?;
+        }
+
         let is_missing = rows().any(|row| row.state == "missing");
         notes.push(match &former {
             None => format!("volume {name} is created"),
@@ -242,4 +248,17 @@ fn consequences(view: View<'_>, app: &str, names: &[String]) -> Result<(Vec<Volu
             .push(format!("warning: until it is upgraded, {} does not refuse changes during a restore", listed(older)));
     }
     Ok((volumes, notes))
+}
+
+/// An older machine discards no snapshot for a further restore. It would replace the data for good instead.
+fn require_room_for_undo(view: View<'_>, name: &str) -> Result<(), Problem> {
+    let snapshots = view.snapshot_list(name).map(|list| list.snapshots).unwrap_or_default();
+    let kept = snapshots.iter().filter(|row| row.origin == Origin::Restore.name() && !row.is_given_up).count();
+    if kept < REPLACED_MAX {
+        return Ok(());
+    }
+
+    let cli = cli_for(view.current_namespace());
+    let hint = format!("delete one with `{cli} snapshot rm {name} ID`, so that this one can be undone");
+    Err(conflict(format!("volume {name} already keeps the data of {kept} restores")).hint(hint))
 }
