@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rialto_client::{Client, Error, Lines};
 use rialto_protocol::model::snapshots::REPLACED_HOURS;
+use rialto_protocol::wire::PROTOCOL_V6;
 use rialto_recovery::api::{AppRestoreBody, CancelRestoreBody, RESTORE_VERDICT, RecoveryLine};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -12,7 +13,7 @@ use super::{follow, interrupted, place_of, refusal};
 use crate::args::RestoreApp;
 use crate::commands::change::{Awaited, Before, Subject};
 use crate::commands::deadline::Deadline;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::{Output, one_line, report};
 use crate::prompt;
 
@@ -22,11 +23,16 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 
 pub async fn restore(client: &Client, out: Output, asked: RestoreApp) -> Result<(), Failure> {
     let RestoreApp { app, from, revision, place, dry_run, yes, detach, background, follow: is_follow, timeout } = asked;
+    let is_recorded = records_restores(client).await?;
+    if !is_recorded && (background || is_follow) {
+        return Err(too_old("follow a restore or run it in the background"));
+    }
+
     let mut body = AppRestoreBody::default();
     body.from = Some(from);
     body.revision = revision;
     body.place = place_of(place);
-    body.reports_id = true;
+    body.reports_id = is_recorded;
     if dry_run || !is_follow && prompt::is_interactive() && !yes {
         body.dry_run = true;
         let RecoveryLine::Planned { from } = follow(client.restore_app(&app, &body).await, true).await? else {
@@ -43,7 +49,7 @@ pub async fn restore(client: &Client, out: Output, asked: RestoreApp) -> Result<
     }
 
     let lines = if is_follow { client.follow_restore(&app, None).await } else { client.restore_app(&app, &body).await };
-    let mut progress = Progress { client, app: &app, id: None, shown: Vec::new() };
+    let mut progress = Progress { client, app: &app, is_recorded, id: None, shown: Vec::new() };
     let outcome = progress.follow(lines.map_err(refusal)?, background).await?;
     let id = progress.id;
 
@@ -78,6 +84,9 @@ pub async fn cancel_restore(
     app: &str,
     (force, yes): (bool, bool),
 ) -> Result<(), Failure> {
+    if !records_restores(client).await? {
+        return Err(too_old("cancel a restore"));
+    }
     if force && prompt::is_interactive() {
         prompt::confirm(&format!("end the restore of {app}, although its volumes may not agree?"), yes)?;
     }
@@ -89,6 +98,16 @@ pub async fn cancel_restore(
     };
     report(format!("cancelled the restore of {app}: {}", one_line(&outcome)));
     out.data(&json!({ "outcome": outcome }), String::new)
+}
+
+/// An older peer performs a restore within the request, and refuses the field that asks for its ID.
+async fn records_restores(client: &Client) -> Result<bool, Error> {
+    Ok(client.version().await?["protocol"].as_u64() >= Some(PROTOCOL_V6.into()))
+}
+
+fn too_old(action: &str) -> Failure {
+    Failure::new(Exit::Refused, format!("this peer's version cannot {action}"))
+        .hint("ask a peer that is upgraded, or upgrade rialtod on this one")
 }
 
 fn how_to_follow(app: &str) -> String {
@@ -107,6 +126,8 @@ enum Outcome {
 struct Progress<'a> {
     client: &'a Client,
     app: &'a str,
+    /// Whether the peer records restores, so that this one continues without the command.
+    is_recorded: bool,
     /// `None` until the cluster has recorded the restore.
     id: Option<String>,
     /// The last notes. A new stream begins with some of them.
@@ -153,6 +174,9 @@ impl Progress<'_> {
 
     async fn reconnect(&self, lost_at: Instant) -> Result<Lines<RecoveryLine>, Failure> {
         let app = self.app;
+        if !self.is_recorded {
+            return Err(interrupted(format!("if {app} stays stopped, repeat the restore")));
+        }
         let Some(id) = &self.id else {
             return Err(interrupted(format!("`rialto status` shows whether the restore of {app} has begun")));
         };
