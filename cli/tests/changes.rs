@@ -147,3 +147,29 @@ fn an_older_peer_that_runs_another_definition_is_no_success() {
     assert!(code == 1 && err.contains("was rolled back"), "{err}");
     assert_eq!(invoke(&peer, "wait --change ab").0, 4);
 }
+
+#[test]
+fn an_older_peer_gets_only_the_restore_that_it_knows() {
+    let (_dir, peer) = peer(|request, response| {
+        if request.is("GET", "/v1/version") {
+            response.json(json!({ "version": "1", "protocol": 5 }));
+        } else if !request.is("POST", "/v1/apps/job/restore") {
+            unknown_route(response);
+        } else if request.json().get("reports_id").is_some() {
+            response.refuse(400, "invalid", "unknown field `reports_id`");
+        } else {
+            let mut lines = response.lines();
+            lines.line(&json!({ "restored": { "undo": null } }));
+            lines.end();
+        }
+    });
+
+    for line in ["app restore job --background", "app restore job --follow", "app cancel job"] {
+        let (code, _, err) = invoke(&peer, line);
+        assert!(code == 4 && err.contains("this peer's version cannot"), "{line}: {code} {err}");
+    }
+    assert!(peer.requests().iter().all(|request| request.method == "GET"));
+
+    let (code, _, err) = invoke(&peer, "app restore job --detach");
+    assert!(code == 0 && err.contains("restored job"), "{code} {err}");
+}
