@@ -33,6 +33,12 @@ pub(super) async fn restored(
     let restore = until_released(api, app, id, audience).await?;
     let failed = |code, reason: &str| Problem::new(code, format!("cannot restore {app}: {reason}")).at(RESTORE_VERDICT);
 
+    // The volumes that the other restore has created may have taken the place of this one's.
+    if let Some(rival) = &restore.rival {
+        let text = format!("warning: {rival} restored {app} at the same time, so its volumes may not agree");
+        audience.note(format!("{text}; restore it again")).await;
+    }
+
     match &restore.release {
         _ if restore.is_in_conflict() && restore.is_aborted => {
             let reason = "some peers have gone back while others have finished it";
