@@ -145,8 +145,9 @@ fn the_patch_syncs_the_data_that_no_known_database_owns() {
   queue: {image: redis, volumes: ['queue:/data']}
 volumes: {db: {}, dumps: {}, queue: {}, mirror: {x-rialto: {copies: 2}}, own: {x-rialto: {accept: [unflushed_writes]}}}",
     );
-    let unflushed =
-        |project: &Project| Vec::from_iter(project.check().1.into_iter().filter(|one| one.starts_with("unflushed")));
+    let unflushed = |project: &Project| {
+        Vec::from_iter(project.check().1.into_iter().filter(|finding| finding.starts_with("unflushed")))
+    };
     assert_eq!(unflushed(&project), ["unflushed_writes shop/mirror"]);
     let said = project.run("check --patch").2;
     assert!(said.contains("much slower") && said.contains("appendonly"), "{said}");
@@ -174,7 +175,7 @@ fn data_that_a_failure_would_lose_has_a_finding() {
         let volumes = format!("{{each: {each}, exempt: {{x-rialto: {{backup: false}}}}}}");
         let file = format!("services: {{db: {{image: db, {keys}}}}}\nvolumes: {volumes}");
         let (code, found) = Project::of(&file).check();
-        assert!(code == 1 && found.iter().any(|one| one.starts_with(expected)), "{keys}: {found:?}");
+        assert!(code == 1 && found.iter().any(|finding| finding.starts_with(expected)), "{keys}: {found:?}");
     }
 }
 

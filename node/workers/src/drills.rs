@@ -130,8 +130,8 @@ pub async fn report(scoped: &Scoped, app: &str, change: impl FnOnce(&mut DrillRe
     if let Some(report) = &mut report {
         report.update(change);
     }
-    let report = report.filter(|one| {
-        one.running_since.is_some() || one.passed.is_some() || one.failed.is_some() || one.latest.is_some()
+    let report = report.filter(|report| {
+        report.running_since.is_some() || report.passed.is_some() || report.failed.is_some() || report.latest.is_some()
     });
     scoped
         .handle

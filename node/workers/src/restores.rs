@@ -101,7 +101,7 @@ fn begin(
         _ => 0,
     };
 
-    let transfers = work.values().filter(|one| one.is_running && is_transfer(&one.step.1)).count();
+    let transfers = work.values().filter(|other| other.is_running && is_transfer(&other.step.1)).count();
     if is_transfer(&duty.step) && transfers >= TRANSFERS_MAX {
         return Ok(());
     }

@@ -53,8 +53,10 @@ pub fn stays_stopped(source: &RestoreSource, before: Option<&AppBefore>, service
 pub fn size_of_volume(spec: &AppSpec, app: &str, volume: &str) -> Option<u64> {
     spec.services.values().find_map(|service| {
         let mounts = &service.container.mounts;
-        let mount = mounts.volumes.iter().find(|one| one.name.as_ref().is_some_and(|name| name.of(app) == volume))?;
-        mounts.sizes.get(&mount.path).copied().filter(|_| service.options().volume(&mount.path).copies > 0)
+        let mount =
+            mounts.volumes.iter().find(|mount| mount.name.as_ref().is_some_and(|name| name.of(app) == volume))?;
+        let size = *mounts.sizes.get(&mount.path)?;
+        (service.options().volume(&mount.path).copies > 0).then_some(size)
     })
 }
 

@@ -93,7 +93,7 @@ impl View<'_> {
 
         // A peer that did not know of the restore may have started the app again.
         let spec = self.app_spec(app);
-        let has_replicas = spec.as_ref().is_some_and(|spec| spec.services.values().any(|one| one.replicas > 0));
+        let has_replicas = spec.as_ref().is_some_and(|spec| spec.services.values().any(|service| service.replicas > 0));
         let is_untouched = !restore.volumes.iter().any(VolumeRestore::is_touched);
         let needs_stop = has_replicas && !(is_untouched && restore.withdrawal.is_some());
         let mut steps = Vec::from_iter(needs_stop.then_some(RestoreStep::Stop));

@@ -49,7 +49,9 @@ impl View<'_> {
 
             match candidates.iter().find_map(|candidate| self.block_refusal(candidate, &with_these)) {
                 Some(reason) => {
-                    let plain = |one: &Candidate<'_>| (one.original.to_string(), (one.layout.size, reason.clone()));
+                    let plain = |candidate: &Candidate<'_>| {
+                        (candidate.original.to_string(), (candidate.layout.size, reason.clone()))
+                    };
                     storage.plain.extend(candidates.iter().map(plain));
                 }
                 None => {

@@ -223,10 +223,13 @@ impl View<'_> {
                 }
             } else if document.spec.drill_schedules().next().is_some() && is_worker(app) {
                 let history = self.drill_history(app);
-                let next = self.next_drill(app, &document.spec, &history).filter(|_| history.running_on.is_none());
-                let next = next.filter(|_| self.in_namespace(&app.namespace).data_hold(&app.name).is_none());
-                let due_in_ms = next.map(|at| at.saturating_sub(self.cluster_time()));
-                duties.scheduled.extend(due_in_ms.map(|ms| (app.namespace.clone(), app.name.clone(), ms)));
+                if let Some(at) = self.next_drill(app, &document.spec, &history)
+                    && history.running_on.is_none()
+                    && self.in_namespace(&app.namespace).data_hold(&app.name).is_none()
+                {
+                    let due_in_ms = at.saturating_sub(self.cluster_time());
+                    duties.scheduled.push((app.namespace.clone(), app.name.clone(), due_in_ms));
+                }
             }
         }
         for report in self.reports::<DrillReport>().into_iter().filter(|report| report.peer == me) {

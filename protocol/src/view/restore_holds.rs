@@ -43,17 +43,17 @@ impl View<'_> {
         let part = self.part_in_restore(&at.volume.name)?;
         let has_source = self.all_snapshots(at.volume.id).iter().any(|snapshot| snapshot.id == part.from);
         let must_stay = at.counts || part.former == Some(at.volume.id) || has_source;
-        self.volume_hold(&at.volume.name).filter(|_| must_stay)
+        if must_stay { self.volume_hold(&at.volume.name) } else { None }
     }
 
     /// Why a snapshot of a volume in any namespace must stay.
     pub fn snapshot_hold(&self, volume: VolumeId, snapshot: &Snapshot) -> Option<String> {
         self.brain.index().unfinished_restores().next()?;
-        let (_, volume) = self.brain.index().volumes.iter().find(|(_, one)| one.id == volume)?;
+        let (_, volume) = self.brain.index().volumes.iter().find(|(_, known)| known.id == volume)?;
 
         // Once a volume has its earlier data again, the restore deletes the snapshots that it has made.
         let part = self.part_in_restore(&volume.name).filter(|part| part.stage != Stage::Returned)?;
-        self.volume_hold(&volume.name).filter(|_| is_needed(&part.from, snapshot))
+        if is_needed(&part.from, snapshot) { self.volume_hold(&volume.name) } else { None }
     }
 
     /// Whether the restore that has a volume of this namespace fills it from this backup or snapshot, in either direction.

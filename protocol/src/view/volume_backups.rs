@@ -452,7 +452,7 @@ impl View<'_> {
         let (index, me) = (self.brain.index(), self.brain.me());
         let machines = index.machines.iter();
         let mut machines: Vec<_> = machines
-            .filter(|(peer, one)| if must_be_here { **peer == me } else { self.can_run_restic(peer, one) })
+            .filter(|(peer, machine)| if must_be_here { **peer == me } else { self.can_run_restic(peer, machine) })
             .collect();
         machines.order_by_key(|(peer, machine)| (Some(machine.name.as_str()) != preferred, **peer != me));
         let refusal = |machine: &Machine| self.directory_refusal(self.namespace, machine, target, repository);

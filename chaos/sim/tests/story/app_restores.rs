@@ -265,7 +265,7 @@ fn injected_bugs_are_detected() {
         }
         assert!(!story.reaches(Story::has_ended), "{bug:?}");
         assert_eq!(
-            story.cluster.world.promises.violations().first().map(|one| one.promise),
+            story.cluster.world.promises.violations().first().map(|violation| violation.promise),
             Some(invariant),
             "{bug:?}"
         );

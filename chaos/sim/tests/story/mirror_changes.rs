@@ -145,7 +145,9 @@ fn a_volume_without_inodes_doubles_once_and_a_full_one_is_a_problem() {
 #[test]
 fn a_growth_that_needs_a_stop_and_a_full_copy_come_with_advice() {
     let mut cluster = mirrored(cluster(3, 2), sized(2, 4));
-    let (id, primary, other) = (id_of(&cluster, DATA), holder(&cluster, DATA), secondary(&cluster, DATA));
+    let id = id_of(&cluster, DATA);
+    let primary = holder(&cluster, DATA);
+    let other = secondary(&cluster, DATA);
     let remarks = |cluster: &mut TestCluster| {
         cluster.run(5_000);
         cluster.view(cluster.at).remarks().concat()

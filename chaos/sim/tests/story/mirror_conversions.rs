@@ -16,7 +16,8 @@ const MEDIA: &str = "shop/media";
 
 /// Two services with a volume each, and a third that depends on them and mounts both.
 fn site(static_copies: u8, media_copies: u8) -> Vec<(&'static str, ServiceSpec)> {
-    let (files, media) = (("static", static_copies), ("media", media_copies));
+    let files = ("static", static_copies);
+    let media = ("media", media_copies);
     let depends_on = ["nginx", "worker"].map(|name| (name.to_string(), Condition::ServiceStarted)).into();
     vec![("nginx", db(&[files])), ("worker", db(&[media])), ("web", ServiceSpec { depends_on, ..db(&[files, media]) })]
 }
@@ -156,7 +157,9 @@ fn the_plain_volume_is_deleted_a_day_after_its_mirror_was_verified() {
 #[test]
 fn the_plain_volume_stays_while_anything_is_wrong() {
     let (mut cluster, plain) = converted(2, 2);
-    let (machine, other, mirror) = (cluster.at, secondary(&cluster, DATA), id_of(&cluster, DATA));
+    let machine = cluster.at;
+    let other = secondary(&cluster, DATA);
+    let mirror = id_of(&cluster, DATA);
     let expect_blocker = |cluster: &mut TestCluster, blocker: &str| {
         cluster.run(5_000);
         pass_hours(cluster, 25);

@@ -98,14 +98,15 @@ impl Trial {
             _ => checked.clone().ok()?.json()?,
         };
 
-        let missing = findings.iter().filter(|one| one.kind == Finding::BACKUP_MISSING && one.subject != "cluster");
-        let missing = Vec::from_iter(missing.map(|one| one.subject.as_str()));
+        let missing =
+            findings.iter().filter(|finding| finding.kind == Finding::BACKUP_MISSING && finding.subject != "cluster");
+        let missing = Vec::from_iter(missing.map(|finding| finding.subject.as_str()));
         for volume in &missing {
             self.rialto(machine, &["backups", "create", "--volume", volume])?.ok()?;
         }
 
         // The finding is only a warning, so the exit code does not show it.
-        let is_unproven = findings.iter().any(|one| one.kind == Finding::BACKUP_UNPROVEN);
+        let is_unproven = findings.iter().any(|finding| finding.kind == Finding::BACKUP_UNPROVEN);
         if is_unproven && missing.is_empty() {
             self.rialto(machine, &["app", "drill", &self.app.name])?.ok()?;
         }

@@ -113,7 +113,10 @@ fn faults(root: &Command) -> Vec<String> {
             for (regular, synonyms) in FLAGS {
                 // The released `app restore --detach` returns only with the data restored, and programs rely on that.
                 let is_other_meaning = (path.as_str(), long) == ("app restore", "background");
-                require(is_other_meaning || !synonyms.split(' ').any(|one| one == long), &format!("use --{regular}"));
+                require(
+                    is_other_meaning || !synonyms.split(' ').any(|synonym| synonym == long),
+                    &format!("use --{regular}"),
+                );
             }
             if let Some((_, letter)) = LETTERS.iter().find(|(name, _)| *name == long) {
                 require(flag.get_short() == Some(*letter), &format!("its letter is -{letter}"));

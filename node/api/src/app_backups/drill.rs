@@ -90,7 +90,8 @@ fn check_request(spec: &AppSpec, body: &mut DrillBody) -> Result<Source, Problem
         return invalid("timeout_ms", "the timeout must be above 0 and at most a day".into());
     }
 
-    let servers: Vec<&String> = spec.services.iter().filter(|(_, one)| !one.is_batch()).map(|(name, _)| name).collect();
+    let servers: Vec<&String> =
+        spec.services.iter().filter(|(_, service)| !service.is_batch()).map(|(name, _)| name).collect();
     let lasting: Vec<&String> =
         spec.services.keys().filter(|name| servers.contains(name) || spec.is_presumed_job(name)).collect();
     let candidates = if servers.is_empty() { &lasting } else { &servers };

@@ -40,7 +40,9 @@ pub async fn transfer(
         api.request(Request::RequireProtocol { protocol: PROTOCOL_SAFETY, feature: FEATURE.into() }).await?;
     }
     let placed = {
-        let (app, spec, seeded) = (app.to_owned(), spec.clone(), paths.seeds.keys().cloned().collect::<Vec<_>>());
+        let app = app.to_owned();
+        let spec = spec.clone();
+        let seeded = paths.seeds.keys().cloned().collect::<Vec<_>>();
         api.read(move |view| view.place_volumes(&app, &spec, &seeded)).await?
     };
     for (name, machine) in placed.map_err(|message| Problem::new(ErrorCode::Unplaceable, message).at("spec"))? {

@@ -204,7 +204,10 @@ fn shortage(content: Content, to: &Destination) -> Option<Shortage> {
 
     // The estimate for sparse files does not tell how close they come to the limit.
     let is_sparse = bytes < content.bytes;
-    if let Some(capacity) = to.capacity.filter(|_| !to.doubles && !is_sparse) {
+    if let Some(capacity) = to.capacity
+        && !to.doubles
+        && !is_sparse
+    {
         let usable = capacity - capacity / MARGIN_SHARE;
         if bytes > usable {
             return Some(Shortage::Volume(usable));

@@ -37,7 +37,7 @@ impl Snapshots {
 
         // The ledger may lack the snapshot of a restore that has outlived the last daemon.
         self.0.changed.notify_one();
-        Ok(all.into_iter().filter(|one| one.origin == Origin::Restore).map(|one| one.id).collect())
+        Ok(all.into_iter().filter(|snapshot| snapshot.origin == Origin::Restore).map(|snapshot| snapshot.id).collect())
     }
 
     /// Makes the data of a snapshot that of its plain volume, without a copy. The snapshot can then only be

@@ -129,7 +129,8 @@ pub fn mount(device: Arc<dyn Device>, at: &Path, options: Options) -> io::Result
     let (gate, source) = (file.gate(), file.path());
     let mounted = isolated(|| {
         let device = LoopDevice::attach(&source, options.read_only)?;
-        let (mut needs_repair, mut is_undersized) = (false, false);
+        let mut needs_repair = false;
+        let mut is_undersized = false;
         if options.format {
             ext4::format(&device.path())?;
         } else if options.repair {

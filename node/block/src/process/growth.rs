@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn tasks_wait_for_a_limited_time_and_a_missed_growth_is_reported() {
-        let (mut growth, start) = (Growth::default(), Instant::now());
+        let mut growth = Growth::default();
+        let start = Instant::now();
         growth.postpone(200, start);
         assert!(growth.holds_task(start) && growth.holds_task(start + HOLD_TIME / 2));
         assert!(!growth.is_overdue(start + HOLD_TIME / 2));
@@ -73,7 +74,8 @@ mod tests {
 
     #[test]
     fn a_growth_without_a_restart_is_reported() {
-        let (mut growth, start) = (Growth::default(), Instant::now());
+        let mut growth = Growth::default();
+        let start = Instant::now();
         assert!(!growth.is_overdue(start + REPORT_AFTER));
         growth.postpone(200, start);
         assert!(!growth.is_overdue(start) && growth.is_overdue(start + REPORT_AFTER));

@@ -22,7 +22,7 @@ impl Images {
         let users = context.read(|view| {
             let mut users: BTreeMap<_, Vec<(AppId, String)>> = BTreeMap::new();
             for (app, spec) in view.lasting_apps() {
-                for (name, service) in spec.services.iter().filter(|(_, one)| one.image != "host") {
+                for (name, service) in spec.services.iter().filter(|(_, service)| service.image != "host") {
                     let image = (app.namespace.clone(), service.image.clone(), service.image_digest.clone());
                     users.entry(image).or_default().push((app.clone(), name.clone()));
                 }

@@ -86,7 +86,8 @@ impl Rotation {
         scoped.secrets.put(list_name.clone(), Some(json.clone())).await?;
 
         retired.retain(|other| *other != password);
-        let (scoped, secret) = (scoped.clone(), secret.to_string());
+        let scoped = scoped.clone();
+        let secret = secret.to_string();
         Ok(Self { scoped, secret, value, credentials, password, retired, list: (list_name, json), _turn: turn })
     }
 

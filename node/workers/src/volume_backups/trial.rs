@@ -70,7 +70,8 @@ pub async fn check_deploy(
         return Ok(Vec::new());
     }
 
-    let (app, spec) = (app.to_string(), spec.clone());
+    let app = app.to_string();
+    let spec = spec.clone();
     let uses = scoped.read(move |view| view.backup_uses(&app, &spec)).await?;
     let mut warnings = BTreeSet::new();
     let mut valid = Vec::new();

@@ -204,7 +204,9 @@ impl Follower {
         }
 
         // A commit is neither built nor deployed while a restore holds the app. It stays pending, as in an overload.
-        if let Some(reason) = hold.filter(|_| self.files == Files::Ready) {
+        if let Some(reason) = hold
+            && self.files == Files::Ready
+        {
             self.files = Files::None;
             self.refused(&scene, &mut status, Refusal::Overload(reason));
         }
@@ -231,8 +233,10 @@ impl Follower {
             return Action::Deploy { author: author(status.head.as_ref().map(|head| &head.commit)) };
         }
         let (is_ahead, phase) = (scene.is_ahead_of(status), status.release.as_ref().map(|release| release.phase));
-        if let Some(good) =
-            status.good.as_ref().filter(|_| phase == Some(Phase::Restoring) && !is_ahead && !self.is_held)
+        if let Some(good) = &status.good
+            && phase == Some(Phase::Restoring)
+            && !is_ahead
+            && !self.is_held
         {
             return Action::Restore { author: author(good.commit.as_ref()), revision: good.revision.clone() };
         }

@@ -404,9 +404,12 @@ impl Work<'_> {
 
     /// Why this machine cannot create a volume of `size` bytes that counts as `charged` against the quota.
     fn obstacle(&self, env: &Env, agent: &Agent, size: u64, charged: u64) -> Option<String> {
-        let (me, namespace, ties) = (env.cx.me(), unqualify(&self.volume.name).0, &self.demand.mounting);
-        let (here, growth) =
-            (env.state.machine_name(&me), charged.saturating_sub(env.state.index().volumes.size(&me, &self.volume.id)));
+        let me = env.cx.me();
+        let namespace = unqualify(&self.volume.name).0;
+        let ties = &self.demand.mounting;
+        let here = env.state.machine_name(&me);
+        let growth = charged.saturating_sub(env.state.index().volumes.size(&me, &self.volume.id));
+
         if let Some(reason) = env.state.lacks_copy_support(&me).filter(|_| self.is_to_block()) {
             Some(format!("{here} cannot store a copy, because {reason}; move the volume to another machine"))
         } else if agent.is_disk_full() {

@@ -58,7 +58,7 @@ pub(crate) fn deletion_blocker(env: &Env, machine: &PeerId, plain: &Volume, left
     }
 
     let snapshots = env.state.index().volumes.snapshots.get(&(plain.id, *machine));
-    if snapshots.is_some_and(|record| record.snapshots.iter().any(|one| one.origin == Origin::Request)) {
+    if snapshots.is_some_and(|record| record.snapshots.iter().any(|snapshot| snapshot.origin == Origin::Request)) {
         return Some(Blocker::Snapshots);
     }
 

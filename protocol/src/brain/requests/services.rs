@@ -52,7 +52,8 @@ impl Requests {
         let mut spec = AppSpec::clone(&env.state.documents()[&app].spec);
         let mut stopped = edits::stopped_services(env, &app);
         stopped.retain(|service, one| only.map_or(!one.was_scaled_down, |only| only == service));
-        if let Some(restore) = env.state.index().restore_of(&app.namespace, name).filter(|one| one.holds_app()) {
+        if let Some(restore) = env.state.index().restore_of(&app.namespace, name).filter(|restore| restore.holds_app())
+        {
             stopped.retain(|service, _| restore.resumes(service));
         }
         if let Some(service) = only.filter(|only| stopped.is_empty() && spec.services[*only].replicas == 0) {

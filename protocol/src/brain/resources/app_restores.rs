@@ -60,7 +60,8 @@ fn begin(
         return Err(being_restored(namespace, app));
     }
 
-    let mut others = restore.volumes.iter().filter_map(|one| index.restore_with_volume(&qualify(namespace, &one.name)));
+    let mut others =
+        restore.volumes.iter().filter_map(|volume| index.restore_with_volume(&qualify(namespace, &volume.name)));
     if let Some((_, other, _)) = others.find(|(_, other, _)| *other != app) {
         return Err(being_restored(namespace, other));
     }
@@ -124,7 +125,9 @@ fn record(env: &mut Env, namespace: &str, app: &str, id: ChangeId, update: Resto
     }
     write(env, namespace, app, &restore)?;
 
-    if let Some(end) = restore.end.as_ref().filter(|_| known.end.is_none()) {
+    if let Some(end) = &restore.end
+        && known.end.is_none()
+    {
         let reason = end.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         env.note_in(namespace, "restore", app, format!("the restore of {app} ended as {}{reason}", end.state.name()));
     }

@@ -81,7 +81,10 @@ fn another_app_starts_on_the_volume_only_after_the_restore() {
     let declined = volumes::unavailable(&driver.brain.env, &[("data".into(), false)]);
     assert!(declined.unwrap().to_string().contains("being restored"));
     let findings = driver.brain.view(driver.now).findings();
-    assert!(findings.iter().any(|one| one.text.contains("volume data is being restored with shop")), "{findings:?}");
+    assert!(
+        findings.iter().any(|finding| finding.text.contains("volume data is being restored with shop")),
+        "{findings:?}"
+    );
 
     complete(&mut driver, Release::Started(None));
     assert_eq!(live_tasks(&driver), 1);
@@ -114,7 +117,7 @@ fn snapshots_and_backups_respect_the_hold_until_it_ends() {
         let view = driver.brain.view(driver.now);
         let duty = view.snapshot_duties().remove(0);
         assert_eq!(duty.obstacle.is_some(), is_held);
-        assert_eq!(snapshots.each_ref().map(|one| duty.must_keep(one)), [is_held, is_held, false]);
+        assert_eq!(snapshots.each_ref().map(|snapshot| duty.must_keep(snapshot)), [is_held, is_held, false]);
         assert_eq!(view.snapshot_hold(duty.volume.id, &source()).is_some(), is_held);
         assert_eq!(view.removal_hold(&view.volume("data", None).unwrap()).is_some(), is_held);
         assert_eq!(view.data_hold("shop").is_some(), is_held);

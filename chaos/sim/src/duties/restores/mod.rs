@@ -116,7 +116,11 @@ impl Restores {
 
     /// Sends a user's request to a peer, which may refuse it.
     pub fn ask(&mut self, world: &mut World, at: usize, action: UserAction) {
-        let Some(view) = self.view(world, at).filter(|_| world.machines[at].answers()) else { return };
+        if !world.machines[at].answers() {
+            return;
+        }
+
+        let Some(view) = self.view(world, at) else { return };
         let holding = view.restore_of(APP).filter(|restore| restore.holds_app()).map(|restore| restore.id);
         let change = ChangeId(self.rng.bytes());
         world.trace.line(world.now_us, || format!("duty: a user asks m{at} for {action:?} of {APP}"));
@@ -240,7 +244,8 @@ impl Part for Restores {
 
     fn disturb(&mut self, world: &mut World, at: usize, rng: &mut SimRng) {
         // Most restores must get far, and a forced end waives the invariants.
-        let is_busy = self.view(world, at).and_then(|view| view.restore_of(APP)).is_some_and(|one| one.end.is_none());
+        let is_busy =
+            self.view(world, at).and_then(|view| view.restore_of(APP)).is_some_and(|restore| restore.end.is_none());
         let action = match rng.below(200) {
             0 => UserAction::Force,
             1..=4 => UserAction::Restore,

@@ -110,8 +110,9 @@ impl Truth {
     /// The app's containers, each with its machine.
     pub fn tasks<'w>(&self, world: &'w World) -> impl Iterator<Item = (usize, ClaimId, &'w Container)> {
         let machines = world.machines.iter().enumerate().filter(|(_, machine)| machine.belongs());
-        let all = machines.flat_map(|(at, machine)| machine.executor.live.iter().map(move |(id, one)| (at, *id, one)));
-        all.filter(move |(.., one)| self.is_app(&one.spec.task.app))
+        let all = machines
+            .flat_map(|(at, machine)| machine.executor.live.iter().map(move |(id, container)| (at, *id, container)));
+        all.filter(move |(.., container)| self.is_app(&container.spec.task.app))
     }
 
     fn is_app(&self, app: &AppId) -> bool {
@@ -145,10 +146,10 @@ impl Truth {
         let is_mixed = moments != [moments[0]; 3] && !self.is_waived;
         let mut reached =
             self.tasks(world).filter(|(at, id, _)| !self.unaware.contains(at) && !self.unreached.contains(id));
-        match reached.next().filter(|_| is_mixed) {
-            Some((at, _, one)) => Err(format!("{} runs on m{at} with the moments {moments:?}", one.spec.task)),
-            None => Ok(()),
+        if is_mixed && let Some((at, _, container)) = reached.next() {
+            return Err(format!("{} runs on m{at} with the moments {moments:?}", container.spec.task));
         }
+        Ok(())
     }
 
     /// Checks the result of the newest restore when it first appears. The data of older ones may have changed since.

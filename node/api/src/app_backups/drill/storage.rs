@@ -89,7 +89,8 @@ async fn create(api: &Shared, plan: &Plan, original: &str, copy: String, audienc
 
     // The task of a global service finds its volume only on the machine after which that is named.
     let mut services = plan.spec.services.values();
-    let names_machines = services.any(|one| one.mode == Mode::Global && one.container.mounts.has_per_replica());
+    let names_machines =
+        services.any(|service| service.mode == Mode::Global && service.container.mounts.has_per_replica());
     let writer = source.as_ref().and_then(|source| source.machine.clone());
     let place = steps::place(api, &copy, writer.filter(|writer| names_machines && original.contains(writer))).await?;
 

@@ -30,7 +30,7 @@ pub(super) async fn adapt_revision(
     let asked = app.to_string();
     let (present, volumes) = api.read(move |view| (view.app_spec(&asked), view.volume_list().volumes)).await?;
     let block_size = |name: &Named| {
-        let volume = volumes.iter().find(|one| one.row.name == name.of(app))?;
+        let volume = volumes.iter().find(|volume| volume.row.name == name.of(app))?;
         Some(volume.mirror.as_ref()?.size)
     };
 
@@ -70,7 +70,9 @@ impl Attempt {
 
     /// Reads the revision again, because a record can hold neither a large spec nor a secret.
     async fn revision(&self) -> Result<(AppSpec, Secrets), Problem> {
-        let (api, app, restore) = (&self.api, &self.duty.app, &self.duty.restore);
+        let api = &self.api;
+        let app = &self.duty.app;
+        let restore = &self.duty.restore;
         let plan = Plan::of_revision(api, app, &restore.source).await?;
         let spec = adapt_revision(api, app, &plan.spec, (&restore.source, restore.before.as_ref())).await?;
         Ok((spec, secrets_of(api, app, &plan).await?.0))
@@ -121,7 +123,8 @@ impl Attempt {
     }
 
     async fn start_with(&self, id: ChangeId) -> Result<(), Problem> {
-        let (api, app) = (&self.api, &self.duty.app);
+        let api = &self.api;
+        let app = &self.duty.app;
         if self.failures == 0 {
             self.note(format!("starting {app}")).await;
         }
@@ -143,7 +146,8 @@ impl Attempt {
     }
 
     pub(super) async fn resume(&self) -> Result<(), Problem> {
-        let (api, app) = (&self.api, &self.duty.app);
+        let api = &self.api;
+        let app = &self.duty.app;
         let asked = app.clone();
         if api.read(move |view| view.app_spec(&asked).is_some()).await? {
             match self.duty.restore.before {

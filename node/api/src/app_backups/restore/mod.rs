@@ -187,9 +187,11 @@ impl Attempt {
     /// Completes when this peer should no longer take the step.
     async fn obsolete(&self) {
         loop {
-            let (id, step) = (self.duty.restore.id, self.duty.step.clone());
+            let id = self.duty.restore.id;
+            let step = self.duty.step.clone();
             let is_due = self.api.read(move |view| {
-                view.restore_duties().is_some_and(|all| all.iter().any(|one| one.restore.id == id && one.step == step))
+                view.restore_duties()
+                    .is_some_and(|all| all.iter().any(|duty| duty.restore.id == id && duty.step == step))
             });
             if !is_due.await.unwrap_or(false) {
                 return;

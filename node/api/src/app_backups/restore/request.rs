@@ -148,7 +148,9 @@ async fn rehearse(
 
         let fits = room::check(api, name, &volume.from, place, size_of_volume(&plan.spec, app, name), &mut taken).await;
         let loss = fits.map_err(|problem| prefixed(&format!("volume {name}"), problem))?;
-        if let Some(reason) = loss.filter(|_| !volume.may_create) {
+        if let Some(reason) = loss
+            && !volume.may_create
+        {
             audience.note(format!("warning: volume {name} is replaced for good, with no undo: {reason}")).await;
             volume.may_discard = true;
         }

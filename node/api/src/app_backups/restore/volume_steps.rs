@@ -106,13 +106,14 @@ impl Attempt {
             exchange::set_aside(&self.api, &plan, kept).await?;
         }
 
-        let place = self.duty.restore.source.place.as_ref().filter(|_| volume.is_at_named_place);
+        let place = if volume.is_at_named_place { self.duty.restore.source.place.as_ref() } else { None };
         let must_keep = is_unchanged && !volume.may_discard;
         let transfer = Transfer { of: name, from: &volume.from, place, must_keep };
         let Some(kept) = self.transfer(plan, transfer).await? else { return Ok(None) };
 
         // Otherwise the snapshot has what an earlier attempt wrote.
-        Ok(Some(RestoreUpdate::Replaced { volume: name.clone(), kept: kept.filter(|_| is_unchanged) }))
+        let kept = if is_unchanged { kept } else { None };
+        Ok(Some(RestoreUpdate::Replaced { volume: name.clone(), kept }))
     }
 
     /// Fills a volume, and returns the snapshot of what it had. Returns `None` if the step has become obsolete.

@@ -80,7 +80,7 @@ impl Restore {
     /// Takes over what an unfinished restore knows about the earlier data of the volumes that it has changed.
     pub(super) fn inherit(&mut self, other: &Restore) {
         // The machine of the next volume may have begun it. Its own record then casts doubt on the volume after that.
-        let next = other.next_volume().filter(|_| !other.is_aborted).map(|next| &next.name);
+        let next = if other.is_aborted { None } else { other.next_volume().map(|next| &next.name) };
         for volume in self.volumes.iter_mut().filter(|volume| !volume.was_returned) {
             let Some(theirs) = other.volume(&volume.name) else { continue };
             volume.is_in_doubt |= next == Some(&volume.name) || theirs.is_in_doubt;
@@ -99,7 +99,7 @@ impl Restore {
         self.rival = self.rival.take().max(other.rival.clone());
 
         // The end must describe the release that counts. Of two ends of one release, the first stays.
-        let earliest = |one: &RestoreEnd| (one.at, one.state.name());
+        let earliest = |end: &RestoreEnd| (end.at, end.state.name());
         if other.release > self.release {
             self.release.clone_from(&other.release);
             self.end.clone_from(&other.end);

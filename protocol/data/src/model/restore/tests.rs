@@ -126,7 +126,7 @@ fn a_restore_asks_the_machine_of_a_volume_that_its_predecessor_may_have_begun() 
     let seen = restore(1, &["db", "uploads", "index"]);
     let mut second = restore(2, &["db", "uploads", "index"]);
     second.succeed(&seen).unwrap();
-    let touched = |one: &Restore| Vec::from_iter(one.volumes.iter().map(VolumeRestore::is_touched));
+    let touched = |restore: &Restore| Vec::from_iter(restore.volumes.iter().map(VolumeRestore::is_touched));
     assert_eq!(touched(&second), [true, false, false]);
 
     let mut unseen = seen;

@@ -142,7 +142,7 @@ impl Restore {
     }
 
     fn withdraw(&mut self, withdrawal: Option<Withdrawal>) {
-        let withdrawal = withdrawal.map(|one| Withdrawal { reason: bounded(&one.reason), ..one });
+        let withdrawal = withdrawal.map(|withdrawal| Withdrawal { reason: bounded(&withdrawal.reason), ..withdrawal });
         self.withdrawal = self.withdrawal.take().or(withdrawal);
 
         // Without a volume, there is no peer that could decide otherwise.
@@ -156,7 +156,7 @@ impl Restore {
             }
             Release::WentBack if self.is_undone() => match self.withdrawal.clone() {
                 Some(Withdrawal { code: Some(_), reason }) => (ChangeState::RolledBack, Some(reason)),
-                cancelled => (ChangeState::Cancelled, cancelled.map(|one| one.reason)),
+                cancelled => (ChangeState::Cancelled, cancelled.map(|withdrawal| withdrawal.reason)),
             },
             Release::NotStarted(error) if self.is_complete() => (ChangeState::Failed, Some(error.clone())),
             Release::Started(None) if self.is_complete() => (ChangeState::Succeeded, None),
@@ -176,7 +176,7 @@ impl Restore {
     /// Says which data the volumes have.
     pub fn data(&self) -> String {
         let touched: Vec<String> =
-            self.volumes.iter().filter(|one| one.is_touched()).map(|one| one.name.clone()).collect();
+            self.volumes.iter().filter(|volume| volume.is_touched()).map(|volume| volume.name.clone()).collect();
         match touched.len() {
             _ if self.is_complete() => "all volumes have the restored data".into(),
             0 => "no volume is known to have changed".into(),
@@ -202,7 +202,8 @@ impl Restore {
     /// Fails if this one lacks a volume that `previous` has changed.
     pub fn succeed(&mut self, previous: &Restore) -> Result<(), String> {
         if previous.holds_app() {
-            let mut touched = previous.volumes.iter().filter(|one| one.is_touched() && one.older_snapshots.is_some());
+            let mut touched =
+                previous.volumes.iter().filter(|volume| volume.is_touched() && volume.older_snapshots.is_some());
             if let Some(left) = touched.find(|volume| self.volume(&volume.name).is_none()) {
                 return Err(format!("the unfinished restore has changed volume {}, which this one lacks", left.name));
             }
