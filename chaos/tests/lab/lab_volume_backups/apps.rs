@@ -163,7 +163,7 @@ fn a_restore_outlives_its_peer_and_another_peer_can_cancel_one() {
 
     begin_and_hold(&cluster.lab);
     assert_fails(&cluster.try_deploy(&APP.replace("NUMBER", "3").replace("OPTIONS", "")), "is being restored");
-    assert_fails(&cluster.rialto("wait shop --timeout 1s"), "replaces volume shop/files");
+    assert_ne!(cluster.rialto("wait shop --timeout 1s").code, 0);
 
     cluster.lab.machine_mut(owner).kill_peer();
     fs::rename(&aside, &pack).unwrap();

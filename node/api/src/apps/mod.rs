@@ -302,6 +302,7 @@ pub async fn wait(
     Options(options): Options<WaitOptions>,
 ) -> Result<Json<Envelope<Tasks>>, Problem> {
     let WaitOptions { service, until, timeout_ms } = options;
+    let timeout_ms = crate::restore_holds::until_released(&api, &app, timeout_ms).await?;
 
     // Fail at once if no machine could ever run what the request waits for.
     let app_name = app.clone();
