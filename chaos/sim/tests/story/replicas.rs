@@ -136,7 +136,7 @@ fn replicas_start_in_order_and_a_bad_first_one_can_be_replaced() {
         for (previous, slot) in [("1", "2"), ("2", "3")] {
             assert!(!health.contains_key(slot) || health.get(previous) == Some(&Health::Healthy), "{health:?}");
         }
-        health.len() == 3
+        health.len() == 3 && cluster.running("shop") == 3
     });
     assert_eq!(cluster.by_machine("shop"), [1; 3]);
 }
