@@ -173,7 +173,10 @@ impl Duties {
 
     /// Checks the duties in a settled cluster, and ends them.
     pub fn check(mut self, world: &mut World) {
-        self.wait_until_done(world, |part| part.longest_delay_ms());
+        // A duty that was done may get more to do while the later ones are awaited, and needs its own delay for that.
+        for _ in 0..2 {
+            self.wait_until_done(world, |part| part.longest_delay_ms());
+        }
         let Some(at) = self.any_machine(world) else { return };
         if !world.promises.is_kept() {
             return;
