@@ -240,6 +240,12 @@ impl Part for Restores {
 
     fn step(&mut self, world: &mut World) {
         self.drive(world);
+
+        // The user does not wait until the other duties have been checked.
+        let first = honest(world).next();
+        if let Some(at) = first.filter(|at| self.is_calm && self.needs_user(world, *at)) {
+            self.ask(world, at, UserAction::Restore);
+        }
     }
 
     fn disturb(&mut self, world: &mut World, at: usize, rng: &mut SimRng) {
@@ -263,10 +269,6 @@ impl Part for Restores {
     }
 
     fn check_done(&mut self, world: &mut World) -> Result<(), String> {
-        let first = honest(world).next();
-        if let Some(at) = first.filter(|at| self.needs_user(world, *at)) {
-            self.ask(world, at, UserAction::Restore);
-        }
         self.check_ended(world)
     }
 
