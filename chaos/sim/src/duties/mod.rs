@@ -106,6 +106,11 @@ trait Part {
     fn longest_delay_ms(&self) -> u64 {
         60_000
     }
+
+    /// A delay from the time of the faults that has only begun after the first check, in ms.
+    fn remaining_delay_ms(&self) -> u64 {
+        0
+    }
     /// Fails while some work is not done.
     fn check_done(&mut self, world: &mut World) -> Result<(), String>;
     /// Adds one piece of work.
@@ -173,17 +178,14 @@ impl Duties {
 
     /// Checks the duties in a settled cluster, and ends them.
     pub fn check(mut self, world: &mut World) {
-        // A duty that was done may get more to do while the later ones are awaited, and needs its own delay for that.
-        for _ in 0..2 {
-            self.wait_until_done(world, |part| part.longest_delay_ms());
-        }
+        self.wait_until_done(world, |part| part.longest_delay_ms());
         let Some(at) = self.any_machine(world) else { return };
         if !world.promises.is_kept() {
             return;
         }
         world.trace.line(world.now_us, || "** each duty gets new work".into());
         self.parts.iter_mut().for_each(|part| part.add_work(world, at));
-        self.wait_until_done(world, |_| 0);
+        self.wait_until_done(world, |part| part.remaining_delay_ms());
         self.pass(world, REPEATED_MS);
         if !world.promises.is_kept() {
             return;
@@ -200,10 +202,10 @@ impl Duties {
         let until_ms = world.now_ms() + world.stretched(DONE_MS);
         for number in 0..self.parts.len() {
             let earliest_ms = world.now_ms() + world.stretched(TURN_MS);
-            let deadline_ms = earliest_ms.max(until_ms + extra_ms(&*self.parts[number]));
             while world.promises.is_kept()
                 && let Err(text) = self.parts[number].check_done(world)
             {
+                let deadline_ms = earliest_ms.max(until_ms + extra_ms(&*self.parts[number]));
                 if world.now_ms() >= deadline_ms {
                     world.promises.broken(self.parts[number].invariant(), world.now_ms(), text);
                 }

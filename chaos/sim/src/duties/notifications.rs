@@ -148,6 +148,13 @@ impl Part for Notifications {
         600_000
     }
 
+    /// The last crashes can make a service flap. Its incident may arrive after the first check, and is then held.
+    fn remaining_delay_ms(&self) -> u64 {
+        let latest: BTreeMap<&String, &NotifyEvent> = self.events().map(|event| (&event.incident, event)).collect();
+        let is_flapping = latest.values().any(|event| event.text.starts_with("again and again"));
+        if is_flapping { 300_000 } else { 0 }
+    }
+
     fn set_up(&mut self, world: &mut World, at: usize) {
         add_target(world, at, CLUSTER, "all", 0);
         self.has_dead_recipient = world.machines.len().is_multiple_of(2);
