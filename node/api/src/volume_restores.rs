@@ -39,7 +39,7 @@ use super::http::principal::Identity;
 use super::tasks::session_client::SessionClient;
 use super::tasks::sessions::{bridge, require_role, require_upgrade, session_with};
 use super::volume_snapshots::failed;
-use super::volumes::{open_copy, reject_if_forwarded, unreachable};
+use super::volumes::{find, open_copy_within, reject_if_forwarded, unreachable};
 
 /// How long this peer may take to learn what the client's peer knows, such as a scale-down or the loss of a machine.
 const CATCH_UP_TIME: Duration = Duration::from_secs(3);
@@ -196,9 +196,11 @@ async fn serve(api: Shared, plan: RestorePlan, volume: Volume, stream: DuplexStr
 async fn replace(api: &Shared, plan: &RestorePlan, volume: &Volume, client: &mut Client) -> Result<(), Problem> {
     wait_until_unused(api, volume.id, client).await?;
     renew_process(api, volume).await?;
-    let mut session = open_copy(api, &volume.id.hex()).await?;
+    let room = room::left_under_limit(api).await?;
+    let at = find(api, &volume.id.hex(), None).await?;
+    let mut session = open_copy_within(api, &at, room).await?;
 
-    let mut undo = prepare_undo(api, plan, volume, client).await?;
+    let mut undo = prepare_undo(api, plan, volume, room, client).await?;
     if let Some(undo) = undo.as_ref().filter(|_| client.is_user) {
         client.note(undo_advice(api, plan, &undo.snapshot.id)).await?;
     }
@@ -255,10 +257,10 @@ async fn prepare_undo(
     api: &Shared,
     plan: &RestorePlan,
     volume: &Volume,
+    room: Option<u64>,
     client: &mut Client,
 ) -> Result<Option<Undo>, Problem> {
     let Some(snapshots) = &api.snapshots else { return Ok(None) };
-    let room = api.read(|view| view.disk_room()).await?;
     let prepared = snapshots.prepare_undo_sparing(volume, room, plan.keeps_empty, spared(plan)).await;
     match &prepared {
         Ok(undo) => client.kept = undo.as_ref().map(|undo| undo.snapshot.id.clone()),
@@ -312,7 +314,7 @@ async fn create(api: &Shared, plan: &RestorePlan, volume: &Volume, client: &mut 
     let broken = |error: io::Error| Problem::new(ErrorCode::Internal, format!("cannot create the volume: {error}"));
     let extracted = async {
         api.containers.stage_volume(volume).await.map_err(broken)?;
-        let room = api.read(|view| view.disk_room()).await?;
+        let room = room::left_under_limit(api).await?;
         let session = api.containers.copy_volume_within(volume, None, room).await.map_err(broken)?;
         extract(session, plan, client).await
     };

@@ -285,6 +285,16 @@ pub(super) async fn open_copy(api: &Shared, name: &str) -> Result<Box<dyn Duplex
 
 /// Opens a copy session on a local volume. The serving process decides whether writing is allowed.
 async fn here(api: &Shared, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
+    let room = api.read(|view| view.disk_room()).await?;
+    open_copy_within(api, at, room).await
+}
+
+/// Like [`here`]. A restore may grow the volume by `room` bytes.
+pub(super) async fn open_copy_within(
+    api: &Shared,
+    at: &VolumeAt,
+    room: Option<u64>,
+) -> Result<Box<dyn Duplex>, Problem> {
     let volume = at.volume.clone();
     let (user, role, transit) = api
         .read(move |view| (view.volume_user(&volume.id), view.volume_role(&volume), view.transit_reason(&volume.name)))
@@ -293,7 +303,6 @@ async fn here(api: &Shared, at: &VolumeAt) -> Result<Box<dyn Duplex>, Problem> {
         return Err(Problem::new(ErrorCode::Conflict, reason));
     }
     require_role(api, &format!("a service that mounts volume {}", unqualify(&at.volume.name).1), role)?;
-    let room = api.read(|view| view.disk_room()).await?;
     let opened = api.containers.copy_volume_within(&at.volume, user, room).await;
     opened.map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot open the volume: {error}")))
 }

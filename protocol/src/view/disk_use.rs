@@ -80,6 +80,14 @@ impl View<'_> {
         Some(all.into_iter().map(watch).collect())
     }
 
+    /// The data of the view's namespace on this machine, if it has a disk limit. The number is the part that belonged to
+    /// drills at the last report, in bytes, which does not count against the limit.
+    pub fn own_disk_watch(&self) -> Option<(DiskWatch, u64)> {
+        let watch = self.disk_watches()?.remove(self.namespace)?;
+        let report = self.brain.index().disk_uses.get(self.namespace, &self.brain.me());
+        Some((watch, report.map_or(0, |report| report.drill_bytes)))
+    }
+
     /// The members that store a volume of a namespace that `is_meant` selects: those that are up, then the others.
     pub fn machines_storing(&self, is_meant: impl Fn(&str) -> bool) -> (Vec<PeerId>, Vec<PeerId>) {
         let volumes = self.brain.index().volumes.iter().filter(|(_, volume)| is_meant(unqualify(&volume.name).0));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::body::to_bytes;
+use rialto_node_task::disk_use;
 use rialto_protocol::api::{Envelope, ErrorCode, VolumeRow};
 use rialto_protocol::base::ids::VolumeId;
 use rialto_protocol::model::format::amount;
@@ -11,6 +12,7 @@ use rialto_protocol::model::resources::DISK_BYTES;
 use rialto_protocol::model::snapshots::is_snapshot_id;
 use rialto_protocol::view::View;
 use rialto_recovery::api::LATEST;
+use tokio::task::spawn_blocking;
 
 use crate::http::error::Problem;
 use crate::http::extract::{Options, Segment};
@@ -178,6 +180,23 @@ fn destination(view: View<'_>, volume: &str, size: Option<u64>) -> Result<Destin
         free_disk: view.free_disk_of(&plan.peer),
         quota: view.disk_room(),
     })
+}
+
+/// The bytes by which the namespace's data may still grow. `None` if it has no disk limit.
+///
+/// This measures the data on this machine. Its last report may lack a volume that was just written, and a restore,
+/// which may also use the space of the data that it replaces, would then get that space twice.
+pub(super) async fn left_under_limit(api: &Shared) -> Result<Option<u64>, Problem> {
+    let namespace = api.namespace().to_string();
+    let (reported, watch) = api.read(|view| (view.disk_room(), view.own_disk_watch())).await?;
+    let (Some(reported), Some((watch, drill_bytes))) = (reported, watch) else { return Ok(reported) };
+
+    let data = api.here.data.clone();
+    let measuring = spawn_blocking(move || disk_use::measure(&data, &namespace, &watch.targets).bytes());
+    let failed = |error| Problem::new(ErrorCode::Internal, format!("cannot measure the namespace's data: {error}"));
+    let own = measuring.await.map_err(failed)?.saturating_sub(drill_bytes);
+    let left = watch.limit.unwrap_or(0).saturating_sub(watch.elsewhere).saturating_sub(own);
+    Ok(Some(left.min(reported)))
 }
 
 /// Asks the volume's machine for the size of its data. That gives up on a volume with very many files.
