@@ -97,7 +97,8 @@ async fn oversized_response_is_truncated() {
         let max_bytes = payload.unwrap_or(0).clamp(PLAIN_BYTES_MAX, UDP_BYTES_MAX);
         assert!(answer.len() <= usize::from(max_bytes), "{payload:?}: {} bytes", answer.len());
         let read = Message::from_vec(&answer).unwrap();
-        assert!(read.metadata.truncation && read.answers.is_empty(), "{payload:?}");
+        assert!(read.metadata.truncation, "{payload:?}");
+        assert!(answer.len() + 16 > usize::from(max_bytes), "{payload:?}: another address would fit");
         assert_eq!(read.queries[0].name().to_string(), name);
     }
 }
