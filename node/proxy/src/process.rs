@@ -19,6 +19,7 @@ mod balancer;
 mod challenges;
 mod expiry;
 mod outbox;
+mod server_name;
 mod tls;
 
 use std::convert::Infallible;

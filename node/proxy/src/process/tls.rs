@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use tokio_rustls::server::{StartHandshake, TlsStream};
 
 use super::challenges::Challenges;
+use super::server_name::{self, Progress};
 use crate::certificates::{Certificate, Certificates};
 use crate::http::{Passage, Worker};
 use crate::lock;
@@ -139,11 +140,12 @@ impl Tls {
     }
 
     async fn handshake(&self, mut stream: TcpStream, is_trusted: bool, worker: &Worker) -> Option<Handshake> {
-        let (accepted, hello) = read_hello(&mut stream).await?;
-        if let Some(passage) = accepted.client_hello().server_name().and_then(|name| worker.passage(name)) {
+        let mut hello = Vec::new();
+        if let Some(passage) = read_name(&mut stream, &mut hello).await?.and_then(|name| worker.passage(&name)) {
             return Some(Handshake::Unopened { passage, stream, hello });
         }
-        drop(hello);
+
+        let accepted = accept_hello(&mut stream, hello).await?;
         let start = StartHandshake::from_parts(accepted, stream);
         if !start.client_hello().alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ACME)) {
             let config = if is_trusted { &self.for_balancers } else { &self.config };
@@ -161,26 +163,49 @@ impl Tls {
     }
 }
 
-/// Reads a client's first message. Returns it both parsed and as bytes.
-async fn read_hello(stream: &mut TcpStream) -> Option<(Accepted, Vec<u8>)> {
-    let mut acceptor = Acceptor::default();
-    let mut received = Vec::new();
-    let refusal = loop {
-        let known = received.len();
-        received.reserve(READ_MAX);
-        if (&mut *stream).take(READ_MAX as u64).read_buf(&mut received).await.ok()? == 0 {
-            return None;
+/// Appends to `received`. Returns `None` if the connection has ended or has sent too much.
+async fn read_more(stream: &mut TcpStream, received: &mut Vec<u8>) -> Option<()> {
+    if received.len() > HELLO_MAX {
+        return None;
+    }
+    received.reserve(READ_MAX);
+    let count = stream.take(READ_MAX as u64).read_buf(received).await.ok()?;
+    (count > 0).then_some(())
+}
+
+/// Reads a client's first message, and returns its server name if it has one. `None` if the connection has ended.
+async fn read_name(stream: &mut TcpStream, received: &mut Vec<u8>) -> Option<Option<String>> {
+    let mut reader = server_name::Reader::default();
+    loop {
+        read_more(stream, received).await?;
+        match reader.advance(received) {
+            Progress::Incomplete => {}
+            Progress::Named(name) => return Some(Some(name)),
+            Progress::Nameless => return Some(None),
         }
+    }
+}
+
+/// Parses the first message for the proxy's own handshake, or refuses the client. `received` has at least its beginning.
+async fn accept_hello(stream: &mut TcpStream, mut received: Vec<u8>) -> Option<Accepted> {
+    let mut acceptor = Acceptor::default();
+    let mut known = 0;
+    let refusal = loop {
         if received[0].is_ascii_uppercase() {
             break NOT_TLS.to_vec();
         }
-        let mut fresh = &received[known..];
+        if known == received.len() {
+            read_more(stream, &mut received).await?;
+        }
+
+        // The acceptor's buffer holds one record until it has seen a part of a larger message.
+        let mut fresh = &received[known..received.len().min(known + READ_MAX)];
+        known += fresh.len();
         while !fresh.is_empty() {
             acceptor.read_tls(&mut fresh).ok().filter(|count| *count > 0)?;
         }
         match acceptor.accept() {
-            Ok(Some(accepted)) => return Some((accepted, received)),
-            Ok(None) if received.len() > HELLO_MAX => return None,
+            Ok(Some(accepted)) => return Some(accepted),
             Ok(None) => {}
             Err((_, mut alert)) => {
                 let mut bytes = Vec::new();
