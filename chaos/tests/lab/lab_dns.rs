@@ -156,6 +156,25 @@ fn tasks_resolve_external_names_through_the_cache() {
     let ask = |name: &str| machine.cli(&["run", "host", "--", "getent", "ahostsv4", name]).unwrap();
     let found = ask(NAME);
     assert!(found.stdout.starts_with(ADDRESS), "{found:?}");
+
+    // A service's own server gets the names outside the cluster, under the rules of the task's networks.
+    let service = |dns: &str, network: &str| {
+        format!("{{image: host, command: [sleep, '600'], dns: {dns}, networks: [{network}]}}")
+    };
+    let (open, deaf, closed) = (service(&server, "out"), service("127.0.0.1", "out"), service(&server, "inner"));
+    let text = format!(
+        "services: {{open: {open}, deaf: {deaf}, closed: {closed}}}\nnetworks: {{out: {{}}, inner: {{internal: true}}}}"
+    );
+    machine.set_up(&["deploy", "-f", app_file(&lab, "own", &text).to_str().unwrap(), "--app", "own"]).unwrap();
+    for (service, name, is_found) in
+        [("open", NAME, true), ("deaf", NAME, false), ("deaf", "open", true), ("closed", NAME, false)]
+    {
+        let task = format!("own.{service}.1");
+        let lookup = ["env", "RES_OPTIONS=timeout:2 attempts:1", "getent", "ahostsv4", name];
+        let found = machine.cli(&[&["exec", &task, "--"][..], &lookup].concat()).unwrap();
+        assert_eq!(found.code, if is_found { 0 } else { 2 }, "{service} {name}: {found:?}");
+    }
+
     // With the upstream server gone, another task gets the answer from the cache.
     dnsmasq.kill().unwrap();
     dnsmasq.wait().unwrap();

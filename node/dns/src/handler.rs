@@ -5,22 +5,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use hickory_proto::op::{Metadata, OpCode, ResponseCode};
-use hickory_proto::rr::{DNSClass, Name, RData, RecordType};
+use hickory_proto::op::{Message, Metadata, OpCode, ResponseCode};
+use hickory_proto::rr::{DNSClass, Name, RecordType};
 use rialto_node_base::instruments::DNS_FORWARDS;
 use rialto_node_base::pool::Pool;
 use rialto_node_network::{Source, Sources};
 
 use super::forward::Forwarder;
 use super::namespaces::{self, Sender};
-use super::task_names::{self, TaskLookup};
+use super::task_names::{self, OwnServers, TaskLookup};
+use super::upstream::Query;
+use super::wire;
 use super::zone::{self, Answer, Directory, Lookup, Question, Zone, ZoneName};
 
 /// Maximum number of concurrent queries of one namespace. Further queries get SERVFAIL.
 const QUESTIONS_MAX: usize = 512;
 
 /// A parsed query.
-pub struct Request {
+pub struct Request<'a> {
+    pub query: Query<'a>,
     /// `None` unless the message has exactly one question.
     pub question: Option<Question>,
     pub op_code: OpCode,
@@ -33,12 +36,22 @@ pub struct Resolution {
     pub answer: Answer,
     /// The round-robin offset. It is present only for authoritative responses.
     pub offset: Option<usize>,
+    /// The response of an upstream server, which the client gets instead of `answer`.
+    pub relayed: Option<Vec<u8>>,
 }
 
 impl Resolution {
     fn nothing(code: ResponseCode) -> Self {
         let answer = Answer { code, answers: vec![], authority: vec![], additional: vec![] };
-        Self { answer, offset: None }
+        Self::of(answer, None)
+    }
+
+    fn of(answer: Answer, offset: Option<usize>) -> Self {
+        Self { answer, offset, relayed: None }
+    }
+
+    fn relaying(response: Vec<u8>) -> Self {
+        Self { relayed: Some(response), ..Self::nothing(ResponseCode::NoError) }
     }
 }
 
@@ -68,7 +81,7 @@ impl Handler {
         self.offset.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub async fn answer(&self, asked: &Request) -> Resolution {
+    pub async fn answer(&self, asked: &Request<'_>) -> Resolution {
         if asked.edns_version.is_some_and(|version| version > 0) {
             return Resolution::nothing(ResponseCode::BADVERS);
         }
@@ -80,29 +93,31 @@ impl Handler {
         let Some(_slot) = self.slots.try_take(from.payer()) else {
             return Resolution::nothing(ResponseCode::ServFail);
         };
-        match self.find_for_task(question, from).await {
+        let own = match self.find_for_task(question, from).await {
             Some(TaskLookup::Answered(place, found)) => {
                 let offset = self.next_offset();
-                return Resolution { answer: self.zone.answer(question, &place, found, offset), offset: Some(offset) };
+                return Resolution::of(self.zone.answer(question, &place, found, offset), Some(offset));
             }
-            Some(TaskLookup::Common) => {}
+            Some(TaskLookup::Common) => None,
+            Some(TaskLookup::Elsewhere(servers)) => Some(servers),
             None => return Resolution::nothing(ResponseCode::ServFail),
-        }
+        };
+        let forward = |code| self.forward(asked, question, own.as_ref(), code);
         let (named, place) = match namespaces::split(&question.name) {
             Some((namespace, name)) => (Some(namespace), self.zone.place(&Question { name, ..question.clone() })),
             None => (None, self.zone.place(question)),
         };
         let place = match place {
             Ok(place) => place,
-            Err(code) => return self.forward(question, from, code).await,
+            Err(code) => return forward(code).await,
         };
         match (self.find(from, named.as_deref(), &place).await, &place) {
             // An upstream server may know this address.
-            (Some(Lookup::Nothing), ZoneName::Reverse(_)) => self.forward(question, from, ResponseCode::Refused).await,
+            (Some(Lookup::Nothing), ZoneName::Reverse(_)) => forward(ResponseCode::Refused).await,
             (Some(found), _) => {
                 let (zone, offset) = (named.map(|namespace| self.zone.naming(namespace)), self.next_offset());
                 let answer = zone.as_ref().unwrap_or(&self.zone).answer(question, &place, found, offset);
-                Resolution { answer, offset: Some(offset) }
+                Resolution::of(answer, Some(offset))
             }
             (None, _) => Resolution::nothing(ResponseCode::ServFail),
         }
@@ -144,24 +159,46 @@ impl Handler {
     }
 
     /// Forwards a query that is outside the zone, if forwarding is enabled. Otherwise responds with `code`.
-    async fn forward(&self, question: &Question, from: &Sender, code: ResponseCode) -> Resolution {
+    async fn forward(
+        &self,
+        asked: &Request<'_>,
+        question: &Question,
+        own: Option<&OwnServers>,
+        code: ResponseCode,
+    ) -> Resolution {
+        let from = &asked.from;
         let whole = matches!(question.kind, RecordType::AXFR | RecordType::IXFR);
         let is_outside = question.class == DNSClass::IN && !whole && !zone::is_inside(&question.name);
         let Some(forwarder) = self.forwarder.as_ref().filter(|_| is_outside) else { return Resolution::nothing(code) };
         if self.is_withheld(&question.name, from) {
             return Resolution::nothing(ResponseCode::NXDomain);
         }
-        let mut answer =
-            match DNS_FORWARDS.record(Instant::now(), forwarder.ask(question, from.address, from.payer()).await) {
-                Ok(answer) => answer,
-                Err(code) => return Resolution::nothing(code),
-            };
-        let leads_inside = |data: &RData| matches!(data, RData::CNAME(alias) if self.is_withheld(&alias.0, from));
-        if answer.answers.iter().any(|record| leads_inside(&record.data)) {
-            answer.answers.retain(|record| !self.is_withheld(&record.name, from));
-            answer = Answer { code: ResponseCode::NoError, authority: vec![], additional: vec![], ..answer };
+
+        let began = Instant::now();
+        let response = match DNS_FORWARDS.record(began, forwarder.ask(asked.query, from, own).await) {
+            Ok(response) => response,
+            Err(code) => return Resolution::nothing(code),
+        };
+        match wire::aliases(&response) {
+            Some(aliases) if !aliases.iter().any(|alias| self.is_withheld(alias, from)) => {
+                Resolution::relaying(response)
+            }
+            Some(_) => self.without_withheld(&response, from),
+            // A rejection may lack the question, and then has no answers.
+            None if wire::question(&response).is_none() => Resolution::relaying(response),
+            // Some servers cut a response within a record. Its client can still ask again over TCP.
+            None if wire::is_truncated(&response) => Resolution::relaying(wire::without_records(&response)),
+            None => Resolution::nothing(ResponseCode::ServFail),
         }
-        Resolution { answer, offset: None }
+    }
+
+    /// Keeps the aliases of a response that lead into the cluster, but not the records that they lead to.
+    fn without_withheld(&self, response: &[u8], from: &Sender) -> Resolution {
+        let Ok(Message { mut answers, .. }) = Message::from_vec(response) else {
+            return Resolution::nothing(ResponseCode::ServFail);
+        };
+        answers.retain(|record| !self.is_withheld(&record.name, from));
+        Resolution::of(Answer { code: ResponseCode::NoError, answers, authority: vec![], additional: vec![] }, None)
     }
 
     /// Whether an upstream server must not resolve a name for the sender. That server may query this machine in turn,

@@ -7,7 +7,9 @@
 //!
 //! - `udp` and `tcp` receive queries on the sockets from `sockets`. `packet` is the UDP fast path, and `source_address`
 //!   picks the reply address.
-//! - `handler` resolves a query with `zone` (and `reverse`), or with `forward` (and `cache`).
+//! - `handler` resolves a query with `zone` (and `reverse`), or with `forward`.
+//! - `forward` relays a query through `upstream` to the servers in `resolvers`, and keeps responses in `cache`. They read
+//!   messages with `wire`.
 //! - `namespaces` decides which names a client sees, and `task_names` resolves those that depend on a task's networks.
 //! - `limits` rate-limits clients.
 
@@ -20,12 +22,15 @@ mod limits;
 mod malformed_tests;
 mod namespaces;
 mod packet;
+mod resolvers;
 mod reverse;
 mod sockets;
 mod source_address;
 mod task_names;
 mod tcp;
 mod udp;
+mod upstream;
+mod wire;
 mod zone;
 
 use std::io;
@@ -36,16 +41,18 @@ use std::sync::Arc;
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::RecordType;
 use rialto_node_network::Sources;
+use rialto_node_network::namespace::Namespace;
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::network::Subnet;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use forward::Forwarder;
+use forward::{Forwarder, TaskNetworks};
 #[doc(hidden)]
 pub use fuzz_entry::responses_to;
 use limits::{Guard, LocalClients};
-pub use task_names::TaskLookup;
+pub use task_names::{OwnServers, TaskLookup};
 pub use zone::{Directory, Lookup, ZoneName};
 
 /// A DNS server that is bound but not yet serving.
@@ -56,6 +63,7 @@ pub struct Dns {
     /// The task subnet whose external queries are forwarded to the host's name servers.
     forwards_for: Option<Subnet>,
     sources: Sources,
+    networks: Option<TaskNetworks>,
 }
 
 impl Dns {
@@ -69,7 +77,7 @@ impl Dns {
     pub fn share(address: SocketAddr) -> io::Result<Self> {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let (udp, tcp) = sockets::share(address, cores)?;
-        Ok(Self { udp, tcp, address, forwards_for: None, sources: Sources::default() })
+        Ok(Self { udp, tcp, address, forwards_for: None, sources: Sources::default(), networks: None })
     }
 
     /// Enables forwarding of external names for the given task subnet.
@@ -83,6 +91,12 @@ impl Dns {
         Self { sources, ..self }
     }
 
+    /// Sets the function that opens a task's network, from which the name servers of its service are asked.
+    #[doc(hidden)]
+    pub fn entering(self, open: impl Fn(ClaimId) -> io::Result<Namespace> + Send + Sync + 'static) -> Self {
+        Self { networks: Some(Arc::new(open)), ..self }
+    }
+
     /// Returns the bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -92,7 +106,7 @@ impl Dns {
     pub async fn serve(self, directory: Arc<dyn Directory>, machine: String, closing: CancellationToken) {
         let local = LocalClients { own: self.address.ip(), tasks: self.forwards_for };
         let guard = Arc::new(Guard::new(local));
-        let forwarder = local.tasks.map(|_| Forwarder::new(local));
+        let forwarder = local.tasks.map(|_| Forwarder::new(local, self.networks));
         let handler = Arc::new(handler::Handler::new(directory, &machine, forwarder, self.sources));
         // Each socket has its own task. Dropping the set aborts them all.
         let mut sockets = JoinSet::new();

@@ -1,11 +1,14 @@
 //! Minimal parsing of query datagrams, enough to reuse a cached response without decoding the message.
 
-/// The size of the header (RFC 1035, 4.1.1).
-const HEADER: usize = 12;
+use super::wire::HEADER;
+
 /// Maximum length of a name (RFC 1035, 3.1).
 const NAME_MAX: usize = 255;
 /// The size of an empty OPT record: root, type, class, TTL and length (RFC 6891, 6.1).
 const OPT: usize = 11;
+/// The flag CD in the header's fourth byte, and the flag DO in an OPT record's eighth.
+const CHECKING_DISABLED: u8 = 0x10;
+const DNSSEC_OK: u8 = 0x80;
 /// The largest UDP payload that avoids fragmentation (DNS flag day 2020).
 pub const UDP_BYTES_MAX: u16 = 1232;
 /// The UDP payload that every client accepts (RFC 1035, 4.2.1).
@@ -62,7 +65,8 @@ impl<'a> Packet<'a> {
         self.payload.map_or(PLAIN_BYTES_MAX, |payload| payload.clamp(PLAIN_BYTES_MAX, UDP_BYTES_MAX))
     }
 
-    /// Writes the cache key: the lower-case name, the type, the class and the payload size.
+    /// Writes the cache key: the lower-case name, the type, the class, the payload size and the flags that a
+    /// response repeats.
     pub fn key(&self, key: &mut Vec<u8>) {
         key.clear();
         // Label lengths are below any letter, so lower-casing keeps them. Type and class are copied unchanged.
@@ -70,6 +74,13 @@ impl<'a> Packet<'a> {
         key.extend_from_slice(&self.bytes[self.end - 4..self.end]);
         key.extend_from_slice(&self.max_bytes().to_be_bytes());
         key.push(u8::from(self.payload.is_some()));
+        key.push(self.bytes[3] & CHECKING_DISABLED);
+        key.push(self.bytes.get(self.end + 7).map_or(0, |flags| flags & DNSSEC_OK));
+    }
+
+    /// Whether the OPT record has options.
+    pub fn has_options(&self) -> bool {
+        self.bytes.len() > self.end + OPT
     }
 
     /// Adapts a cached response to this query by copying its id, its RD flag and the case of its name.

@@ -3,9 +3,10 @@
 //! A task's resolver may append a search domain to such a name or send it as it is. Both forms get the same answer,
 //! because musl never searches for a name that has a dot.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use hickory_proto::rr::Name;
+use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::view::View;
 
 use super::zone::{self, Lookup, ZoneName};
@@ -21,6 +22,16 @@ pub enum TaskLookup {
     Answered(ZoneName, Lookup),
     /// The name means the same to the task as to any other client.
     Common,
+    /// Like `Common`, but a name outside the cluster goes to the servers of the task's service.
+    Elsewhere(OwnServers),
+}
+
+/// The name servers that a task has from the key `dns`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OwnServers {
+    pub claim: ClaimId,
+    pub addresses: Vec<IpAddr>,
 }
 
 /// Converts a name to lower-case text. Returns `None` if no service can have the name.
@@ -57,6 +68,13 @@ pub fn find(view: View<'_>, address: Ipv4Addr, name: &str) -> TaskLookup {
         let below_app = (name.contains('.') && !is_hidden(name)).then(|| format!("{name}.{app}"));
         below_app.and_then(|inner| in_zone(&inner)).or_else(|| in_zone(name))
     };
-    // Forwarding would give a task on internal networks a channel to the outside.
-    in_app(name).or_else(searched).unwrap_or(if client.is_internal { missing } else { TaskLookup::Common })
+
+    // The machine's servers would give a task on internal networks a channel to the outside. Its own servers are
+    // subject to its network's rules.
+    let outside = || match client.dns.is_empty() {
+        false => TaskLookup::Elsewhere(OwnServers { claim: client.claim, addresses: client.dns.clone() }),
+        true if client.is_internal => missing,
+        true => TaskLookup::Common,
+    };
+    in_app(name).or_else(searched).unwrap_or_else(outside)
 }

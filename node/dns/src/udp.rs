@@ -17,6 +17,7 @@ use super::limits::Guard;
 use super::namespaces::Sender;
 use super::packet::{PLAIN_BYTES_MAX, Packet, Rotation, UDP_BYTES_MAX};
 use super::source_address::{Client, Socket};
+use super::upstream::Query;
 use super::zone::{Answer, Question};
 
 /// How long a response from the zone is reused. Changes become visible within this time.
@@ -130,7 +131,9 @@ pub(super) async fn resolve_message(
     if request.metadata.message_type == hickory_proto::op::MessageType::Response {
         return None;
     }
+    let payload = request.edns.as_ref().map_or(PLAIN_BYTES_MAX, |edns| edns.max_payload().max(PLAIN_BYTES_MAX));
     let asked = Request {
+        query: Query { bytes, payload, is_over_tcp: max_bytes > UDP_BYTES_MAX },
         question: match &request.queries[..] {
             [query] => {
                 Some(Question { name: query.name().clone(), kind: query.query_type(), class: query.query_class() })
@@ -142,9 +145,12 @@ pub(super) async fn resolve_message(
         from,
     };
     let resolution = handler.answer(&asked).await;
+    if resolution.relayed.is_some() {
+        return resolution.relayed.map(|response| (response, None));
+    }
+
     let offset = resolution.offset;
-    let max_bytes =
-        request.edns.as_ref().map_or(max_bytes, |edns| edns.max_payload().min(UDP_BYTES_MAX).max(max_bytes));
+    let max_bytes = payload.min(UDP_BYTES_MAX).max(max_bytes);
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
     response.metadata = handler.metadata(&request.metadata, &resolution);
     // Do not echo multiple questions, so that the response to an invalid query stays short.
@@ -153,9 +159,10 @@ pub(super) async fn resolve_message(
     }
     let Answer { code, answers, authority, additional } = resolution.answer;
     response.metadata.response_code = code;
-    if request.edns.is_some() {
+    if let Some(asked) = &request.edns {
         let mut edns = Edns::new();
         edns.set_version(0).set_max_payload(UDP_BYTES_MAX).set_rcode_high(code.high());
+        edns.set_dnssec_ok(asked.flags().dnssec_ok);
         response.set_edns(edns);
     }
     response.answers = answers;
@@ -164,8 +171,8 @@ pub(super) async fn resolve_message(
     encoded(&mut response, usize::from(max_bytes)).map(|bytes| (bytes, offset))
 }
 
-/// Encodes a response. If it is too large, drops the additional records, and then all records with the truncation flag
-/// set.
+/// Encodes a response. If it is too large, drops the additional records, and then sets the truncation flag and keeps
+/// the answers that fit. Some resolvers never ask again over TCP.
 fn encoded(response: &mut Message, max_bytes: usize) -> Option<Vec<u8>> {
     let write = |message: &Message| {
         let mut bytes = Vec::with_capacity(512);
@@ -181,9 +188,16 @@ fn encoded(response: &mut Message, max_bytes: usize) -> Option<Vec<u8>> {
     if bytes.len() <= max_bytes {
         return Some(bytes);
     }
-    response.answers.clear();
+
     response.authorities.clear();
     response.metadata.truncation = true;
+    let answers = std::mem::take(&mut response.answers);
+    let counts: Vec<usize> = (1..=answers.len()).collect();
+    let fitting = counts.partition_point(|count| {
+        response.answers = answers[..*count].to_vec();
+        write(response).is_some_and(|bytes| bytes.len() <= max_bytes)
+    });
+    response.answers = answers[..fitting].to_vec();
     write(response)
 }
 

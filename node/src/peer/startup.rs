@@ -281,13 +281,14 @@ impl Components<'_> {
         is_idle: Arc<dyn Fn() -> bool + Send + Sync>,
     ) -> Option<TaskNetwork> {
         let network = self.network.clone()?;
+        let sessions = self.sessions.clone()?;
         network.set_packet_settings(packets);
 
         let tunnel = TunnelService { network: network.clone(), mesh: self.mesh.clone() };
         let listen = SocketAddr::new(self.config.listen.ip(), self.listen.port());
         tunnel.start(self.cx, listen, self.volume_listen.port()).await;
 
-        let kept = task_network::keep(self.cx, network.clone(), listeners, self.etcd.map(|etcd| etcd.port()));
+        let kept = task_network::keep(self.cx, network.clone(), sessions, listeners, self.etcd.map(|etcd| etcd.port()));
         Some(TaskNetwork { network, kept, is_idle })
     }
 

@@ -1,12 +1,13 @@
 //! Parses the keys that name a service's tasks and configure their resolver.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use super::parse::{Reader, join};
 use super::quantity::shown;
 use super::tree::{Entry, Node, Value};
 use crate::model::ServiceSpec;
-use crate::model::attachment::{ExtraHost, Link, NAMES_MAX, is_host_address, is_resolver_option};
+use crate::model::attachment::{DNS_SERVERS_MAX, ExtraHost, Link, NAMES_MAX, is_host_address, is_resolver_option};
 use crate::model::container::OPTIONS_MAX;
 use crate::model::names::{is_host_name, is_host_name_template};
 
@@ -14,8 +15,8 @@ const NOT_A_NAME: &str = "a name may have only letters, digits, '.', '_' and '-'
 const NOT_A_TEMPLATE: &str = "a host name may have at most 64 letters, digits, '.', '_' and '-', and the placeholders \
      {{.Service.Name}}, {{.Task.Slot}} and {{.Node.Hostname}}";
 
-/// Parses `hostname`, `domainname`, `container_name`, `links`, `external_links`, `extra_hosts`, `dns_search` and
-/// `dns_opt`.
+/// Parses `hostname`, `domainname`, `container_name`, `links`, `external_links`, `extra_hosts`, `dns`, `dns_search`
+/// and `dns_opt`.
 pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path: &str, service: &mut ServiceSpec) {
     let (membership, options) = (&mut service.membership, &mut service.container.network);
     let mut single = |key: &str, is_valid: fn(&str) -> bool, rule: &str| {
@@ -31,6 +32,9 @@ pub fn read(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, path
     }
     if let Some(entry) = level.remove("extra_hosts") {
         options.extra_hosts = extra_hosts(reader, entry.value, &join(path, "extra_hosts"));
+    }
+    if let Some(entry) = level.remove("dns") {
+        options.dns = name_servers(reader, entry.value, &join(path, "dns"));
     }
     if let Some(entry) = level.remove("dns_search") {
         options.dns_search = search_domains(reader, entry.value, &join(path, "dns_search"));
@@ -113,6 +117,21 @@ fn extra_host(name: &str, address: &str) -> Result<ExtraHost, String> {
         return Err(format!("invalid address '{}'; expected an IP address or host-gateway", shown(address)));
     }
     Ok(build!(ExtraHost { name: name.into(), address: address.into() }))
+}
+
+/// Parses `dns`.
+fn name_servers(reader: &mut Reader, node: Node, path: &str) -> Vec<IpAddr> {
+    let is_valid = |text: &str| text.parse::<IpAddr>().is_ok();
+    let mut servers = Vec::new();
+    for item in one_or_more(reader, node, path) {
+        let Some(text) = usable(reader, &item, path, is_valid, "expected an IP address") else { continue };
+        if servers.len() < DNS_SERVERS_MAX {
+            servers.extend(text.parse::<IpAddr>().ok());
+        } else {
+            reader.warn(item.place, path, format!("'{text}' is ignored: a task uses {DNS_SERVERS_MAX} name servers"));
+        }
+    }
+    servers
 }
 
 /// Parses `dns_search`. As in Docker, `.` stands for no domain, and an empty list for those of the machine.

@@ -26,6 +26,9 @@ pub struct NameClient {
     pub task: TaskId,
     /// Whether all its networks are internal, so that it must not resolve external names.
     pub is_internal: bool,
+    pub claim: ClaimId,
+    /// The name servers of its service.
+    pub dns: Vec<std::net::IpAddr>,
 }
 
 /// The host names of an app's tasks, for its tasks on this machine's own network. They have no access to the cluster's
@@ -80,7 +83,9 @@ impl View<'_> {
             claim.address == Some(address) && !claim.state.has_ended() && claim.task.app.namespace == self.namespace
         })?;
         let task = self.base_of(&claim.task).unwrap_or_else(|| claim.task.clone());
-        Some(NameClient { task, is_internal: self.is_internal(&claim.id) })
+        let spec = self.brain.bidder().claims.get(&claim.id).and_then(|mine| mine.spec.as_ref());
+        let dns = spec.map(|spec| spec.container.network.dns.clone()).unwrap_or_default();
+        Some(NameClient { task, is_internal: self.is_internal(&claim.id), claim: claim.id, dns })
     }
 
     /// Resolves a lower-case name for a task. Services of its own app take precedence over those of other apps.

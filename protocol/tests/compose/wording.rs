@@ -56,6 +56,7 @@ fn a_line_of_a_plan_is_the_setting_that_caused_it() {
         "platform: linux/arm64",
         "network_mode: host",
         "network_mode: none",
+        "dns: 192.0.2.53",
         "dns_search: .",
         "ulimits.nofile: {soft: 1024, hard: -1}",
         r#"healthcheck.test: ["CMD", "true"]"#,

@@ -141,13 +141,24 @@ fn resolv_conf(spec: &TaskSpec, of_host: &str) -> String {
             let app = spec.container.base_service().map_or(&spec.task.app.name, |base| &base.app);
             let own = [format!("{app}.rialto.internal"), "rialto.internal".into()];
             let search = search_line(own.iter().chain(domains.iter().filter(|domain| !own.contains(domain))));
-            format!("nameserver {}\n{search}options timeout:3\n", Subnet::of(address).gateway())
+
+            // The machine's trust in its servers does not extend to those of the service.
+            let is_inherited = |option: &&str| *option == "edns0" || *option == "trust-ad" && options.dns.is_empty();
+            let inherited: String = options_in(of_host).filter(is_inherited).flat_map(|option| [" ", option]).collect();
+            format!("nameserver {}\n{search}options timeout:3{inherited}\n", Subnet::of(address).gateway())
         }
-        None if options.dns_search.is_some() => {
-            let kept = of_host.lines().filter(|line| domains_in(line).is_none());
-            kept.flat_map(|line| [line, "\n"]).collect::<String>() + &search_line(domains.iter())
+        None => {
+            let is_replaced = |line: &str| {
+                options.dns_search.is_some() && domains_in(line).is_some()
+                    || !options.dns.is_empty() && line.trim_start().starts_with("nameserver")
+            };
+            let mut text: String = options.dns.iter().map(|server| format!("nameserver {server}\n")).collect();
+            text.extend(of_host.trim_end().lines().filter(|line| !is_replaced(line)).flat_map(|line| [line, "\n"]));
+            if options.dns_search.is_some() {
+                text += &search_line(domains.iter());
+            }
+            text
         }
-        None => format!("{}\n", of_host.trim_end()),
     };
     if !options.dns_options.is_empty() {
         text += &format!("options {}\n", options.dns_options.join(" "));
@@ -159,6 +170,11 @@ fn resolv_conf(spec: &TaskSpec, of_host: &str) -> String {
 fn search_domains(text: &str) -> Vec<String> {
     let words = text.lines().rev().find_map(domains_in).into_iter().flatten();
     words.map(|word| word.trim_end_matches('.')).filter(|domain| is_host_name(domain)).map(Into::into).collect()
+}
+
+fn options_in(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.lines().filter_map(|line| line.split(['#', ';']).next()?.trim_start().strip_prefix("options"));
+    lines.flat_map(str::split_whitespace)
 }
 
 fn domains_in(line: &str) -> Option<impl Iterator<Item = &str>> {
@@ -225,10 +241,18 @@ mod tests {
             ("dns_search: .", address, format!("{own}\noptions timeout:3\n")),
             ("", None, of_host.to_string()),
             ("dns_search: [a.test]", None, "nameserver 192.0.2.1\nsearch a.test\n".to_string()),
+            ("dns: 192.0.2.9, dns_search: .", None, "nameserver 192.0.2.9\n".to_string()),
             ("network_mode: none", None, String::new()),
         ] {
             assert_eq!(resolv_conf(&spec(settings, address), of_host), expected, "{settings}");
         }
+        let validating = "nameserver 127.0.0.53\noptions edns0 trust-ad ndots:5\n";
+        assert!(resolv_conf(&spec("", address), validating).ends_with("options timeout:3 edns0 trust-ad\n"));
+        assert_eq!(
+            resolv_conf(&spec("dns: 192.0.2.9", address), validating),
+            format!("{own}\noptions timeout:3 edns0\n")
+        );
+
         let many = format!("search {}\n", ["a-rather-long-name.example.test"; 20].join(" "));
         assert!(resolv_conf(&spec("", address), &many).lines().all(|line| line.len() <= SEARCH_BYTES_MAX));
     }

@@ -78,6 +78,12 @@ impl Sessions {
     #[doc(hidden)]
     pub fn network(&self, claim: ClaimId) -> io::Result<Namespace> {
         self.check(claim)?;
+        self.network_from_start(claim)
+    }
+
+    /// Like [`Sessions::network`], but also while the task starts. Its steps and its first lookups need name servers.
+    #[doc(hidden)]
+    pub fn network_from_start(&self, claim: ClaimId) -> io::Result<Namespace> {
         let shim = self.0.dir(claim).read_shim_info()?.shim;
         Namespace::of(shim).ok_or_else(|| io::Error::new(io::ErrorKind::NotConnected, "the task has ended"))
     }

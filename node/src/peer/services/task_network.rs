@@ -8,6 +8,7 @@ use std::time::Duration;
 use rialto_node_base::background;
 use rialto_node_dns::Dns;
 use rialto_node_driver::updates::Scope;
+use rialto_node_executor::Sessions;
 use rialto_node_network::{DNS_PORT, Network, Reconciler, Separation};
 use rialto_node_runner::{Failure, Name, OrClosed, failed, succeeded};
 use rialto_node_tunnel::client::Tunnel;
@@ -38,8 +39,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the reconciler and the tasks' DNS server. Both run until `closing` is cancelled. `etcd` is the port
 /// at which tasks reach the etcd API.
-pub fn keep(cx: &Context, network: Network, listeners: Listeners, etcd: Option<u16>) -> JoinHandle<()> {
-    background::spawn(serve_dns(cx.clone(), network.clone()));
+pub fn keep(
+    cx: &Context,
+    network: Network,
+    sessions: Sessions,
+    listeners: Listeners,
+    etcd: Option<u16>,
+) -> JoinHandle<()> {
+    background::spawn(serve_dns(cx.clone(), network.clone(), sessions));
     cx.supervise(Name::TaskNetwork, (network, listeners, etcd), |cx, (network, listeners, etcd)| {
         Box::pin(follow(cx, network, listeners.clone(), *etcd))
     })
@@ -258,13 +265,15 @@ fn replace<T: PartialEq>(entries: &mut BTreeMap<String, T>, scope: &Scope, chang
 }
 
 /// Serves DNS to tasks at the gateway address. The rules lead their queries from port 53 to [`DNS_PORT`].
-async fn serve_dns(Context { handle, closing, machine, .. }: Context, network: Network) {
+async fn serve_dns(Context { handle, closing, machine, .. }: Context, network: Network, sessions: Sessions) {
     let directory = Arc::new(handle);
     let serving = network.gateway().serve(|gateway| {
         let (directory, machine, closing) = (directory.clone(), machine.clone(), closing.clone());
         let network = network.clone();
+        let sessions = sessions.clone();
         async move {
             let dns = bind(&network, (gateway, DNS_PORT).into()).await.identifying(network.sources());
+            let dns = dns.entering(move |claim| sessions.network_from_start(claim));
             dns.forwarding(Subnet::of(gateway)).serve(directory, machine, closing).await;
         }
     });

@@ -21,6 +21,9 @@ pub const HOST_GATEWAY: &str = "host-gateway";
 /// The maximum number of aliases, of links and of extra hosts of one service.
 #[doc(hidden)]
 pub const NAMES_MAX: usize = 1_000;
+/// The maximum number of name servers of a service. Docker and the C library use no more either.
+#[doc(hidden)]
+pub const DNS_SERVERS_MAX: usize = 3;
 
 /// The app's own networks that a service joins, and the further names under which it resolves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -92,6 +95,9 @@ pub struct NetworkOptions {
     /// Further entries of `/etc/hosts`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub extra_hosts: Vec<ExtraHost>,
+    /// The servers that resolve names outside the cluster. Without this field, those of the machine do.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dns: Vec<std::net::IpAddr>,
     /// The search domains. Without this field, the task gets those of its machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dns_search: Option<Vec<String>>,
@@ -118,6 +124,9 @@ impl fmt::Debug for NetworkOptions {
             .field("extra_hosts", &self.extra_hosts)
             .field("dns_search", &self.dns_search)
             .field("dns_options", &self.dns_options);
+        if !self.dns.is_empty() {
+            fields.field("dns", &self.dns);
+        }
         if !is_default(&self.task) {
             fields.field("task", &self.task);
         }
@@ -162,6 +171,7 @@ impl NetworkOptions {
             ("hostname", self.hostname.as_deref().is_none_or(is_host_name_template)),
             ("domainname", self.domainname.as_deref().is_none_or(is_host_name)),
             ("extra_hosts", self.extra_hosts.len() <= NAMES_MAX && self.extra_hosts.iter().all(is_valid_host)),
+            ("dns", self.dns.len() <= DNS_SERVERS_MAX),
             ("dns_search", search.len() <= OPTIONS_MAX && search.iter().all(|domain| is_host_name(domain))),
             ("dns_options", options.len() <= OPTIONS_MAX && options.iter().all(|one| is_resolver_option(one))),
         ])

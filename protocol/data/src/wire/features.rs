@@ -90,6 +90,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_V6, App("a sidecar's owner with restart: no or on-failure", has_owner_that_may_end), None),
         (PROTOCOL_V6, Flag("a server with restart: no or on-failure", |one| one.options().server), Some(ONLY_JOBS)),
         (PROTOCOL_V6, Flag("a job that resembles a server", ServiceSpec::is_stated_job), Some(UNSTATED_JOBS)),
+        (PROTOCOL_V6, Flag("dns", |one| !one.container.network.dns.is_empty()), Some(MACHINE_RESOLVERS)),
     ]
 };
 
@@ -110,6 +111,10 @@ const ONLY_JOBS: Fallback = Fallback {
     warning: Some("services with restart: no or on-failure are treated as jobs"),
 };
 const UNSTATED_JOBS: Fallback = Fallback { remove: |service| service.set_stated_job(false), warning: None };
+const MACHINE_RESOLVERS: Fallback = Fallback {
+    remove: |service| service.container.network.dns.clear(),
+    warning: Some("tasks use the name servers of their machine"),
+};
 const USUAL_LOGS: Fallback = Fallback {
     remove: |service| {
         let mut options = service.options().clone();

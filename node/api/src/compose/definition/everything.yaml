@@ -37,6 +37,7 @@ services:
     read_only: true
     hostname: www
     container_name: front
+    dns: [192.0.2.53]
     dns_search: .
     dns_opt: ["ndots:2"]
     extra_hosts: ["gateway=host-gateway", "six=::1"]

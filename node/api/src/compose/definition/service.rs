@@ -39,6 +39,7 @@ const KEYS: &[(&str, &str)] = &[
     ("stop_signal", "container.stop_signal"),
     ("hostname", "container.network.hostname"),
     ("domainname", "container.network.domainname"),
+    ("dns", "container.network.dns"),
     ("dns_search", "container.network.dns_search"),
     ("dns_opt", "container.network.dns_options"),
     ("healthcheck.interval", "container.health.interval_ms"),

@@ -100,6 +100,7 @@ fn network(all: &mut Settings, options: &NetworkOptions) {
     for host in &options.extra_hosts {
         all.entry("extra_hosts", &host.name, format!("{}={}", host.name, host.address));
     }
+    all.list("dns", &options.dns);
     match options.dns_search.as_deref() {
         Some([]) => all.set("dns_search", "."),
         domains => all.list("dns_search", domains.unwrap_or_default()),
