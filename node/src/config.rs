@@ -3,13 +3,14 @@
 //!
 //! All three sources parse into a [`Layer`], so each setting is declared once. A variable uses the same parser as its
 //! flag. The submodules `values`, `size`, `bootstrap` and `attributes` parse individual settings. `generate` writes the
-//! manual page and the completion scripts.
+//! manual page and the completion scripts. `diagnosis` explains what is wrong with a file.
 //!
 //! [`Settings`] wraps [`Config`], and takes all new settings.
 
 mod acme_dns;
 mod attributes;
 mod bootstrap;
+mod diagnosis;
 mod generate;
 mod gpus;
 mod layer;

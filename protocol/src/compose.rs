@@ -1,5 +1,7 @@
 //! The parser for app files, and the checks of a deploy that need no cluster.
 
+#[doc(hidden)]
+pub use rialto_compose::nearest;
 pub use rialto_compose::{
     AppFile, FILE_BYTES_MAX, FILE_NAMES, Inputs, NoInputs, OVERRIDE_NAMES, Options, PROBLEMS_MAX, Positions, Problem,
     RESOURCES_MAX, ReadError, Source, ToSet, build, cpus, cpus_limit, describe, label_like, load_files, local_paths,

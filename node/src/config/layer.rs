@@ -13,6 +13,7 @@ use toml::Spanned;
 use toml::de::{DeTable, Deserializer};
 
 use super::attributes::{self, Gpus};
+use super::diagnosis::Diagnosis;
 use super::values::{
     Address, Advertise, Cpus, ExecutorKind, LogFormat, OptionalOverflow, TaskRange, TimeLimit, UsernsRemap,
 };
@@ -154,7 +155,7 @@ impl Layer {
 
     /// Reads a configuration file. A missing file is an error only if it is `required`.
     pub fn of_file(path: &Path, required: bool) -> Result<Layer, ConfigError> {
-        Ok(Layers::<Added>::of_file(path, required)?.released)
+        Ok(Layers::<Added>::of_file(path, required, &mut Vec::new())?.released)
     }
 
     /// Merges two layers. Settings in `self` override those in `lower`.
@@ -234,17 +235,22 @@ impl<A: Addition> Layers<A> {
         Ok(all)
     }
 
-    pub fn of_file(path: &Path, required: bool) -> Result<Self, ConfigError> {
+    /// Adds a sentence to `warnings` for each entry that probably does not mean what it says.
+    pub fn of_file(path: &Path, required: bool, warnings: &mut Vec<String>) -> Result<Self, ConfigError> {
         let failed = |reason: String| ConfigError::File { file: path.into(), reason };
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && !required => return Ok(Self::default()),
             Err(error) => return Err(failed(error.to_string())),
         };
-        Self::of_toml(&text).map_err(|mut error| {
-            error.set_input(Some(&text));
-            failed(error.to_string())
-        })
+
+        let flags = flags_of::<Self>();
+        let diagnosis = Diagnosis { text: &text, settings: &keys_of(&flags) };
+        let layers = Self::of_toml(&text).map_err(|error| failed(diagnosis.explain(&error)))?;
+
+        let found = diagnosis.warnings(|line| Self::of_toml(line).is_ok());
+        warnings.extend(found.iter().map(|warning| format!("{}: {warning}", path.display())));
+        Ok(layers)
     }
 
     /// Gives each layer its own keys. `serde(flatten)` would accept unknown keys and lose the lines of errors.
@@ -268,6 +274,14 @@ impl<A: Addition> Layers<A> {
 /// Returns a command that has only the flags of `A`.
 fn flags_of<A: clap::Args>() -> Command {
     A::augment_args(Command::new("rialtod"))
+}
+
+/// The keys of the file. They are the names of the flags, except for the tables.
+fn keys_of(flags: &Command) -> Vec<&str> {
+    let names = flags.get_arguments().filter_map(|flag| flag.get_long());
+    let mut keys: Vec<&str> = names.filter(|name| !["config", "label", "resource"].contains(name)).collect();
+    keys.extend(["labels", "resources", "devices", "registries"]);
+    keys
 }
 
 /// Parses `RIALTO_STOP_TASKS`. Its flag takes no value, so there is no parser to reuse.

@@ -14,6 +14,7 @@ use rialto_protocol::model::place::PlaceSettings;
 use serde::Deserialize;
 
 use super::acme_dns::AcmeDns;
+use super::diagnosis::tiny_size;
 use super::layer::{Addition, Layers};
 use super::packets::PacketFlags;
 use super::place::PlaceFlags;
@@ -46,11 +47,14 @@ pub struct Settings {
     pub(crate) has_task_range: bool,
     pub(crate) log_retention: Retention,
     pub(crate) packets: PacketSettings,
+    /// A sentence for each setting that is valid, but probably a mistake.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Settings {
     /// Reads the flags, the variables and the file. `args` starts with the program name.
     pub fn read(args: &[String], environment: &Environment<'_>) -> Result<Self, ConfigError> {
+        let mut warnings = Vec::new();
         let (
             (config, has_task_range),
             Added {
@@ -65,10 +69,11 @@ impl Settings {
                 place,
                 packets,
             },
-        ) = read(args, environment)?;
+        ) = read(args, environment, &mut warnings)?;
         let usual = Retention::default();
         Ok(Self {
             config,
+            warnings,
             packets: packets.resolve().map_err(ConfigError::Invalid)?,
             has_task_range,
             log_filter: (environment.variable)(crate::logging::FILTER_VARIABLE),
@@ -103,6 +108,7 @@ impl From<Config> for Settings {
         Self {
             has_task_range: config.task_range != Some(Range::DEFAULT),
             config,
+            warnings: Vec::new(),
             packets: PacketSettings::default(),
             log_filter: None,
             volume_port: None,
@@ -174,13 +180,23 @@ impl Addition for Added {
 }
 
 /// Also returns whether any source sets the task range.
-fn read<A: Addition>(args: &[String], environment: &Environment<'_>) -> Result<((Config, bool), A), ConfigError> {
+fn read<A: Addition>(
+    args: &[String],
+    environment: &Environment<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<((Config, bool), A), ConfigError> {
     let flags = Flags::<A>::try_parse_from(args)?.layers;
     let stop_other = flags.released.stop_tasks.is_some();
     let early = flags.or(Layers::of_variables(environment.variable)?);
+    for (name, size) in [("memory", early.released.memory), ("disk", early.released.disk)] {
+        if let Some(warning) = size.and_then(|size| tiny_size(size.0)) {
+            warnings.push(format!("the flag or variable for {name}: {warning}"));
+        }
+    }
+
     let file = match &early.released.config {
-        Some(path) => Layers::of_file(path, true)?,
-        None => Layers::of_file(&default_config(environment), false)?,
+        Some(path) => Layers::of_file(path, true, warnings)?,
+        None => Layers::of_file(&default_config(environment), false, warnings)?,
     };
     let Layers { released, added } = early.or(file);
     let has_task_range = released.task_range.is_some();
@@ -211,7 +227,8 @@ mod tests {
         let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         let variable = |name: &str| variable.filter(|_| name == "RIALTO_RELAY_COUNT").map(str::to_owned);
         let environment = Environment { variable: &variable, is_root: true, host_name: "host".into() };
-        let ((config, _), added) = read::<Example>(&args, &environment).map_err(|error| error.to_string())?;
+        let ((config, _), added) =
+            read::<Example>(&args, &environment, &mut Vec::new()).map_err(|error| error.to_string())?;
         Ok((config.name, added.relay_count))
     }
 
@@ -269,7 +286,7 @@ mod tests {
             (Some("many"), "", "RIALTO_RELAY_COUNT: "),
             (None, "name = 'a'\nrelay-count = 'many'", "line 2"),
             (None, "relay-count = 1\n\nname = 4", "line 3"),
-            (None, "relay-count = 1\nrelays = 1", "unknown field `relays`"),
+            (None, "relay-count = 1\nrelays = 1", "line 2, column 1: relays: unknown key"),
         ] {
             let error = read_example("", variable, file).unwrap_err();
             assert!(error.contains(expected), "{error}");

@@ -87,6 +87,8 @@ pub use ports::port;
 pub use positions::Positions;
 pub use quantity::{cpus, cpus_limit, memory, memory_limit};
 pub use secrets::ToSet;
+#[doc(hidden)]
+pub use suggest::nearest;
 
 /// The default file names, in the order in which Compose tries them.
 pub const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
