@@ -1,18 +1,20 @@
 //! Writes the daemon's log to standard error, as text or as one JSON object per line.
 
+mod journal;
 mod targets;
 
 use std::fmt;
-use std::io::{IsTerminal, stderr};
+use std::io::{IsTerminal, Write, stderr};
 
 use rialto_node_base::sys::process::wall_ms;
 use rialto_protocol::base::time::rfc3339;
 use serde_json::Value;
 use tracing::field::{Field, Visit};
-use tracing::{Event, Subscriber};
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
 use tracing_subscriber::registry::LookupSpan;
 
@@ -35,28 +37,39 @@ pub fn start_with(settings: &Settings) {
 
 fn install(format: LogFormat, filter: Option<&str>) {
     let filter = filter.and_then(targets::filter).unwrap_or_else(|| EnvFilter::new(FILTER));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr).with_target(false);
+    let is_journal = journal::is_connected();
+    let writer = if is_journal { BoxMakeWriter::new(journal::Journal) } else { BoxMakeWriter::new(stderr) };
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).with_target(false);
     // The fields of a span are text in both formats.
     let log = log.fmt_fields(debug_fn(text_field).delimited(" "));
 
     match format {
+        // The journal adds its own time stamp.
+        LogFormat::Text if is_journal => log.with_ansi(false).without_time().init(),
         LogFormat::Text => log.with_ansi(stderr().is_terminal()).init(),
-        LogFormat::Json => {
-            log.event_format(Json).init();
-            std::panic::set_hook(Box::new(|panic| report_fatal(LogFormat::Json, &panic.to_string())));
-        }
+        LogFormat::Json => log.event_format(Json).init(),
+    }
+
+    if is_journal || format == LogFormat::Json {
+        std::panic::set_hook(Box::new(move |panic| report_fatal(format, &panic.to_string())));
     }
 }
 
 /// Writes an error that ends the process or a thread. No filter suppresses it.
 pub fn report_fatal(format: LogFormat, message: &str) {
-    match format {
-        LogFormat::Text => eprintln!("rialtod: {message}"),
+    let text = match format {
+        LogFormat::Text => format!("rialtod: {message}"),
         LogFormat::Json => {
             let mut line = JsonLine::new("error", "rialtod");
             line.push("message", message);
-            eprintln!("{line}");
+            line.to_string()
         }
+    };
+
+    if journal::is_connected() {
+        let _ = journal::Entry::new(Level::ERROR, stderr()).write_all(text.as_bytes());
+    } else {
+        eprintln!("{text}");
     }
 }
 
