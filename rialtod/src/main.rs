@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use rialto_node::config::{Config, ConfigError, Environment, Settings, without_token};
+use rialto_node::config::{Config, ConfigError, Environment, LogFormat, Settings, without_token};
 use rialto_node::invitation::{Invitation, TOKEN_CHARS_MAX};
 use rialto_node::peer::data_dir::{self, DataDir, DataDirError};
 use rialto_node::peer::{PeerError, RestoreError, end_orphans, orphans};
@@ -129,7 +129,7 @@ fn report_config_error(error: ConfigError) -> ExitCode {
             code.into()
         }
         error => {
-            eprintln!("rialtod: {error}\n\nFor more information, try 'rialtod --help'.");
+            logging::report_fatal(LogFormat::Text, &format!("{error}\n\nFor more information, try 'rialtod --help'."));
             USAGE.into()
         }
     }
@@ -191,6 +191,7 @@ fn run(settings: Settings) -> anyhow::Result<()> {
         return stop_other(&config.data);
     }
     let dir = DataDir::take(&config.data)?;
+    peer::reset_umask(dir.path());
     let passphrase = std::env::var_os(BACKUP_PASSPHRASE_VARIABLE);
     // Shims and other child processes must not inherit it.
     // SAFETY: the process has one thread.

@@ -45,9 +45,12 @@ pub use lifecycle::integrity::IntegrityError;
 use lifecycle::join::Joining;
 pub use lifecycle::join_only::join_only;
 use lifecycle::listeners::Listeners;
+#[doc(hidden)]
+pub use lifecycle::permissions::reset_umask;
 use lifecycle::progress::Progress;
 pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
+use lifecycle::watchdog::Watchdog;
 use lifecycle::{bootstrap, integrity, join, shutdown, task_range, unmount};
 use services::floating::{Floating, Parting};
 use services::leases::LeaseManager;
@@ -112,6 +115,8 @@ pub async fn run(config: Config, data_dir: DataDir) -> Result<(), PeerError> {
 pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerError> {
     let mut signals = Signals::listen().map_err(PeerError::Signals)?;
     let warnings = Warnings::default();
+    settings.warnings.iter().for_each(|sentence| warnings::warn(&warnings, sentence.clone()));
+    Watchdog::suspend();
     let progress = Progress::watch("verifying or repairing the data directory");
     let volume_listen = settings.volume_listen();
     let proxy = settings.proxy(data_dir.path(), crate::machine::is_root());
@@ -307,12 +312,19 @@ impl Peer {
 
     /// Runs until a signal arrives, or the brain or the mesh stops, then shuts down.
     async fn run_until_stopped(mut self, mut signals: Signals, mut floating: Floating) -> Result<(), PeerError> {
+        let watchdog = Watchdog::start(&self.cx.handle);
         let stop = tokio::select! {
             stop = signals.next() => stop,
-            ended = &mut self.ended => return self.on_brain_exit(ended.ok()).await,
+            ended = &mut self.ended => {
+                // A retired peer waits for the grace periods of its tasks.
+                drop(watchdog);
+                return self.on_brain_exit(ended.ok()).await;
+            }
             () = self.mesh.halted() => return Err(self.on_mesh_panic().await),
         };
         if !signals.is_upgrade() {
+            // The unit's stop timeout takes over.
+            drop(watchdog);
             let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Stopping]);
         }
         let is_final = signals.stops_tasks(stop, self.config.stop_tasks);

@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio_util::task::TaskTracker;
 
 use super::data_dir::DataDir;
+use super::permissions;
 use crate::config::Config;
 use crate::peer::PeerError;
 use crate::peer::context::Context;
@@ -44,6 +45,9 @@ impl Listeners {
             PeerError::Door(format!("cannot serve the API on {what}: {error}; choose another address with {flag}"))
         };
         let socket = api::bind_socket(path).map_err(|e| taken(path.display().to_string(), "--socket", e))?;
+        if let Err(error) = permissions::share_socket(path) {
+            warn(warnings, format!("cannot set the group of {}: {error}; use the CLI as root", path.display()));
+        }
         let given = std::env::var("RIALTO_API_TOKEN").ok();
         let token = config.api.or(config.api_tls).map(|_| Token::load(data_dir.path(), given.as_deref()));
         let token =

@@ -10,7 +10,8 @@
 //! 5. `shutdown` announces a restart or stops the tasks, and `unmount` then ends the copies of block volumes.
 //!    `service_manager` gets the time for that from systemd.
 //!
-//! `progress` logs a step of the start that takes long.
+//! `progress` logs a step of the start that takes long. `permissions` sets the umask and the socket's group.
+//! `watchdog` lets systemd restart a running peer that hangs.
 
 pub mod bootstrap;
 pub mod data_dir;
@@ -20,9 +21,11 @@ pub mod integrity;
 pub mod join;
 pub mod join_only;
 pub mod listeners;
+pub mod permissions;
 pub mod progress;
 pub mod restore;
 mod service_manager;
 pub mod shutdown;
 pub mod task_range;
 pub mod unmount;
+pub mod watchdog;
