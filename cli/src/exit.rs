@@ -138,7 +138,8 @@ impl From<Error> for Failure {
             Error::NoPeer(tried) => {
                 let forbidden = tried.iter().any(|tried| tried.forbidden);
                 let hint = if forbidden {
-                    "no permission to open the peer's socket; run as root or join the socket's group"
+                    "no permission to open the peer's socket; run as root, or join the socket's group, usually with \
+                     `usermod -aG rialto USER`, and log in again"
                 } else if tried.iter().any(|tried| tried.endpoint.starts_with("https://")) {
                     "check that the peers run with --api-tls; if their addresses or root have changed, get a new \
                      connect string, or pass the root with --api-ca"

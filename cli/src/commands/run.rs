@@ -21,6 +21,7 @@ use std::time::Duration;
 use rialto_client::{Client, Error, Lines, Part, RunBody, Wait, new_change};
 use rialto_protocol::api::{ErrorCode, LogLine, TaskRow};
 use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::model::resources::MEMORY_BYTES;
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -58,6 +59,7 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
     super::exec::check_terminal(interactive && tty && !detach)?;
 
     let spec = local_paths::transfer(client, &app, spec::spec(run, base)?).await?;
+    let has_memory_limit = spec.services.values().any(|service| service.limits.get(MEMORY_BYTES) > 0);
     let body = RunBody { change: change.hex(), app: app.clone(), spec };
     if detach {
         client.start(&body).await?;
@@ -92,6 +94,7 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
                     out,
                     app: &app,
                     task: task.clone(),
+                    has_memory_limit,
                     started: &started,
                     printed: BTreeMap::new(),
                     row: None,
@@ -138,6 +141,7 @@ struct Following<'a> {
     out: Output,
     app: &'a str,
     task: String,
+    has_memory_limit: bool,
     /// Notified when the task runs.
     started: &'a Notify,
     /// The printed position of each stream in the current attempt.
@@ -201,7 +205,7 @@ impl Following<'_> {
             // Fetch the output that was missed. If that fails, the run must not report success.
             self.print_rest(&row).await?;
         }
-        exit_status(&row, stopping.why)
+        exit_status(&row, stopping.why, self.has_memory_limit)
     }
 
     fn take(&mut self, line: LogLine) -> io::Result<()> {

@@ -30,7 +30,7 @@ pub fn has_ended(row: &TaskRow) -> bool {
 }
 
 /// Returns the exit status for a task that has ended.
-pub fn exit_status(row: &TaskRow, stopped: Option<Stopped>) -> Result<Exit, Failure> {
+pub fn exit_status(row: &TaskRow, stopped: Option<Stopped>, has_memory_limit: bool) -> Result<Exit, Failure> {
     if row.lost {
         let machine = row.machine.as_deref().unwrap_or("its machine");
         return Err(Failure::new(Exit::Own, format!("{machine} was lost; the command may have run")));
@@ -42,7 +42,7 @@ pub fn exit_status(row: &TaskRow, stopped: Option<Stopped>) -> Result<Exit, Fail
     match (row.state.as_str(), row.exit_code.map(u8::try_from)) {
         ("exited", Some(Ok(code))) => {
             if row.oom_killed {
-                report("rialto: the task ran out of memory and was killed; raise its limit with --memory");
+                report(out_of_memory(has_memory_limit));
             } else if let Some(reason) = reason {
                 report(format!("rialto: the task was stopped: {reason}"));
             }
@@ -59,6 +59,14 @@ pub fn exit_status(row: &TaskRow, stopped: Option<Stopped>) -> Result<Exit, Fail
             Err(Failure::new(Exit::Own, format!("the task was {state}{because}")))
         }
     }
+}
+
+fn out_of_memory(has_limit: bool) -> &'static str {
+    if has_limit {
+        return "rialto: the task ran out of memory and was killed; raise its limit with --memory";
+    }
+    "rialto: the task was killed because its machine ran out of memory, unless its namespace sets a default limit; \
+     reserve what it needs with --memory"
 }
 
 #[cfg(test)]
@@ -104,22 +112,28 @@ mod tests {
             ("stopped", Some(143), own("the task was stopped: because")),
             ("preempted", None, own("the task was preempted: because")),
         ] {
-            assert_eq!(exit_status(&row(state, code), None), want, "{state} {code:?}");
+            assert_eq!(exit_status(&row(state, code), None, false), want, "{state} {code:?}");
         }
+    }
+
+    #[test]
+    fn only_a_task_with_a_limit_is_told_to_raise_it() {
+        assert!(out_of_memory(true).contains("raise its limit"));
+        assert!(!out_of_memory(false).contains("raise"));
     }
 
     #[test]
     fn a_lost_machine_is_a_rialto_failure() {
         let lost = TaskRow { lost: true, ..row("running", None) };
         let want = Err(Failure::new(Exit::Own, "m2 was lost; the command may have run"));
-        assert_eq!(exit_status(&lost, None), want);
-        assert_eq!(exit_status(&lost, Some(Stopped::Signal(2))), want);
+        assert_eq!(exit_status(&lost, None, false), want);
+        assert_eq!(exit_status(&lost, Some(Stopped::Signal(2)), false), want);
     }
 
     #[test]
     fn a_stopped_run_exits_with_the_signal() {
-        assert_eq!(exit_status(&row("stopped", Some(0)), Some(Stopped::Signal(2))), Ok(Exit::Task(130)));
-        assert_eq!(exit_status(&row("exited", Some(0)), Some(Stopped::Signal(15))), Ok(Exit::Task(143)));
-        assert!(exit_status(&row("stopped", Some(143)), Some(Stopped::Late)).is_err());
+        assert_eq!(exit_status(&row("stopped", Some(0)), Some(Stopped::Signal(2)), false), Ok(Exit::Task(130)));
+        assert_eq!(exit_status(&row("exited", Some(0)), Some(Stopped::Signal(15)), false), Ok(Exit::Task(143)));
+        assert!(exit_status(&row("stopped", Some(143)), Some(Stopped::Late), false).is_err());
     }
 }
