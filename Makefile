@@ -60,12 +60,15 @@ build: setup-build
 	$(call link-cli,$(TARGET))
 
 # This target builds nothing, because root may have no Rust toolchain.
+install: units = $(DESTDIR)/usr/local/lib/systemd/system
 install:
 	@test -x $(TARGET)/rialtod || { echo rialtod is missing in $(TARGET)"; run make build first" >&2; exit 1; }
 	install -D -m 755 $(TARGET)/rialtod $(DESTDIR)/usr/local/bin/rialtod
 	$(call link-cli,$(DESTDIR)/usr/local/bin)
-	install -D -m 644 packaging/rialtod.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod.service
-	install -D -m 644 packaging/rialtod-tasks.service $(DESTDIR)/usr/local/lib/systemd/system/rialtod-tasks.service
+	install -D -m 644 -t $(units) packaging/rialtod.service packaging/rialtod-tasks.service packaging/rialtod-shutdown.service
+	install -D -m 644 -t $(units)/service.d packaging/50-rialto.conf
+	install -D -m 644 -t $(units)/mount.d packaging/50-rialto.conf
+	install -D -m 644 packaging/50-rialto-exempt.conf $(units)/rialtod-shutdown.service.d/50-rialto.conf
 
 deb: $(setup-arch)
 	$(cargo-for-arch) build --locked --release -p rialto-node

@@ -91,12 +91,16 @@ stage_program() {
 }
 
 # Usage: stage_systemd DIR BIN
-# Writes the units and the network files to DIR. The units run the program in the directory BIN.
+# Writes the units, their drop-ins and the network files to DIR. The units run the program in the directory BIN.
 stage_systemd() {
   local file
-  for file in rialtod.service rialtod-tasks.service; do
+  for file in rialtod{,-tasks,-shutdown}.service; do
     sed "s|/usr/local/bin/|$2/|g" "$source/packaging/$file" | put "$1/system/$file"
   done
+  for file in {service,mount}.d/50-rialto.conf; do
+    put "$1/system/$file" <"$source/packaging/50-rialto.conf"
+  done
+  put "$1/system/rialtod-shutdown.service.d/50-rialto.conf" <"$source/packaging/50-rialto-exempt.conf"
   for file in 05-rialto.link 05-rialto.network; do
     put "$1/network/$file" <"$source/packaging/network/$file"
   done

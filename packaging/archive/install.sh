@@ -124,7 +124,8 @@ destination_of() {
 
 # `install` creates new files, so they get root as their owner and the SELinux label of their directory.
 install_files() {
-  files=$(printf '%s\n' lib/systemd/*/* share/*/*/* etc/NetworkManager/conf.d/*)
+  files=$(printf '%s\n' lib/systemd/network/* lib/systemd/system/*.service lib/systemd/system/*.d/*
+    printf '%s\n' share/*/*/* etc/NetworkManager/conf.d/*)
   earlier=$(cat "$manifest" 2>/dev/null) || true
   current=$(for file in $files bin/rialto bin/rialtod; do destination_of "$file"; done)
   # If the installation is interrupted, rialto-uninstall still finds the files of both versions.
@@ -146,6 +147,12 @@ install_files() {
   echo "$current" >"$manifest"
   # Without its default label, SELinux does not let systemd start the program.
   ! has restorecon || restorecon -f "$manifest" || say "warning: restorecon has failed" >&2
+}
+
+# The peer gives its socket to this group.
+create_group() {
+  groupadd --force --system rialto ||
+    say "warning: cannot create the group rialto, so only root can use the peer's socket" >&2
 }
 
 reload_services() {
@@ -214,6 +221,7 @@ trap finish EXIT
 trap 'exit 1' HUP INT TERM
 check_program
 install_files
+create_group
 reload_services
 say "installed $new"
 case :$callers_path: in
