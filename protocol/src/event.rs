@@ -116,6 +116,11 @@ pub enum Input {
         app: AppId,
         service: String,
     },
+    /// This machine has tried an ability. An error names the missing piece and then its cure, as "piece; cure".
+    Tried {
+        ability: crate::model::fitness::Ability,
+        result: Result<(), String>,
+    },
 }
 
 /// Any request from a client to a brain. [`Request`] is closed, so a new request is a variant here.

@@ -109,6 +109,7 @@ impl From<Input> for Trigger {
             Input::VolumeDiskFree(bytes) => Trigger::VolumeDiskFree(bytes),
             Input::Copy { volume, report } => Trigger::Copy { volume, report },
             Input::CopySupport(support) => Trigger::CopySupport(support),
+            Input::Tried { ability, result } => Trigger::Tried { ability, result },
             Input::SoleVoter(voter) => Trigger::SoleVoter(voter),
             Input::Place(fact) => Trigger::Place(fact),
             Input::Sample(sample) => Trigger::Sample(sample),

@@ -9,6 +9,7 @@ use crate::lease::LeaseReport;
 use crate::ledger::record::Signature;
 use crate::model::copies::CopyReport;
 use crate::model::disk_use::DiskMeasurement;
+use crate::model::fitness::Ability;
 use crate::model::place::PlaceFact;
 use crate::model::sample::MachineSample;
 use crate::model::snapshots::SnapshotRecord;
@@ -88,6 +89,9 @@ pub enum Trigger {
     CopySupport(Result<(), String>),
 
     // Measurements.
+    /// This machine has tried an ability. An error names the missing piece and then its cure, as "piece; cure". The
+    /// trials of the start precede [`Trigger::TasksFound`].
+    Tried { ability: Ability, result: Result<(), String> },
     /// A periodic measurement of the machine. `disk_full` is true if there is almost no disk space left for tasks.
     Measured { load_millis: u64, images: Vec<String>, disk_full: bool },
     /// The recent CPU use of this machine's [autoscaled tasks](crate::view::View::own_autoscaled_tasks), in millicores.

@@ -100,7 +100,7 @@ impl Dirty {
             Applied::Volume { .. } | Applied::VolumeSize { .. } => self.mark_volumes(),
             Applied::Copy { is_turn: true, .. } => self.mark_volumes(),
             Applied::Copy { .. } | Applied::Conversion { .. } => self.machines_changed = true,
-            Applied::CopySupport => (self.machines_changed, self.capacity) = (true, true),
+            Applied::CopySupport | Applied::Fitness => (self.machines_changed, self.capacity) = (true, true),
             Applied::VolumeMove { record, .. } => {
                 self.mark_tasks_of(record);
                 self.mark_volumes();

@@ -31,6 +31,7 @@ mod exits;
 pub mod explain;
 mod failed_jobs;
 mod findings;
+mod fitness;
 mod floating;
 mod framework_tasks;
 mod frameworks;

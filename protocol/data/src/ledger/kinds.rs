@@ -103,6 +103,7 @@ kinds! {
     #[doc(hidden)] pub REPORT = 137, "report", describes_machine;
     #[doc(hidden)] pub CONFINEMENT = 138, "confinement";
     #[doc(hidden)] pub PLACE = 119, "place", describes_machine;
+    #[doc(hidden)] pub LACK = 181, "lack", describes_machine;
 }
 
 impl Kind {

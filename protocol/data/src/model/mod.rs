@@ -3,6 +3,7 @@
 //! - Desired state: [`app`], with its parts [`container`], [`health`], [`kind`], [`schedule`], [`singleton`],
 //!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`]. `scaling` checks a new size.
 //! - Actual state: [`machine`], [`listeners`], [`proxy`], [`tls`], [`hardware`], [`task`] and [`event_log`].
+//! - What a machine has shown that it cannot do: `fitness`.
 //! - Resources: [`resources`], [`gpus`], [`network`], [`ports`], [`volume`], [`filesystem`],
 //!   [`host_namespace`], [`images`], [`shipped`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`], [`access`], [`pool`] and [`disk_use`].
@@ -58,6 +59,8 @@ pub mod docker_socket;
 pub mod drill;
 pub mod event_log;
 pub mod filesystem;
+#[doc(hidden)]
+pub mod fitness;
 pub mod floating;
 #[doc(hidden)]
 pub mod format;

@@ -131,6 +131,8 @@ pub(in crate::brain) enum Applied {
     },
     /// Whether a machine can store copies.
     CopySupport,
+    /// An ability that a machine lacks.
+    Fitness,
     /// A floating address, or a machine's report about one.
     Floating,
     /// A setting or a report of a feature outside the brain.

@@ -92,6 +92,7 @@ impl State {
             Kind::MACHINE => self.read_machine(cx, owner, value),
             Kind::HARDWARE => Some(Applied::Hardware),
             Kind::LISTENERS => self.read_listeners(cx, owner, bytes),
+            Kind::LACK => self.read_lack(cx, owner, id, bytes),
             Kind::PLACE => self.read_place(cx, owner, bytes),
             Kind::OVERFLOW => self.read_overflow(cx, owner, bytes),
             Kind::CLAIM => self.read_claim(cx, owner, id, value),

@@ -41,6 +41,7 @@ mod declared;
 mod documents;
 mod drains;
 mod evictions;
+mod fitness;
 mod floating;
 mod frameworks;
 mod holds;

@@ -277,6 +277,7 @@ impl Steward {
             | Applied::Image { is_added: true }
             | Applied::Volume { .. }
             | Applied::Restore { .. }
+            | Applied::Fitness
             | Applied::CopySupport => dormancy.reconfigured_ms = now_ms,
             Applied::Departure { peer, .. } => drop(dormancy.freed_ms.remove(peer)),
             Applied::Copy { is_turn: true, .. } | Applied::VolumeMove { .. } | Applied::AwaitedVolume { .. } => {}

@@ -311,6 +311,9 @@ pub struct LedgerIndex {
     /// The addresses and ports of each machine.
     #[doc(hidden)]
     pub listeners: Arc<BTreeMap<PeerId, crate::model::listeners::Listeners>>,
+    /// The abilities that machines lack, with the reasons. A fit machine has no entry.
+    #[doc(hidden)]
+    pub lacks: Arc<BTreeMap<PeerId, BTreeMap<crate::model::fitness::Ability, String>>>,
     /// Where each machine is in the network.
     #[doc(hidden)]
     pub places: Table<PeerId, Arc<crate::model::place::Place>>,
