@@ -120,6 +120,7 @@ mod lab_start;
 mod lab_stateful;
 mod lab_surges;
 mod lab_survival;
+mod lab_task_network_fitness;
 mod lab_terminal;
 mod lab_tls;
 mod lab_tokens;

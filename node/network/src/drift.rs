@@ -97,10 +97,10 @@ impl Network {
             None => netlink.links().await.into_iter().flatten().map(|link| link.name).collect(),
         };
         let removals = &self.0.removals;
-        for name in names.iter().filter(|name| is_task_link(name) && !removals.has_ended(name)) {
+        for name in names.iter().filter(|name| is_task_link(name) && !removals.stays_down(name)) {
             let _frozen = removals.freeze().await;
             // The task may have ended meanwhile.
-            if !removals.has_ended(name) && netlink.is_detached(name, bridge, group).await.unwrap_or(false) {
+            if !removals.stays_down(name) && netlink.is_detached(name, bridge, group).await.unwrap_or(false) {
                 match netlink.port(name, bridge, group, !bridge_is_filtered()).await {
                     Ok(()) => tracing::warn!(name, "another program has disconnected a task; reconnected it"),
                     Err(error) => tracing::debug!(name, %error, "cannot reconnect a task"),

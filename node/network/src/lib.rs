@@ -43,12 +43,13 @@
 //! | `firewall`, `ufw` | Opens the host's firewall; lets the rules of `ufw` close published ports |
 //! | `proxy_ports` | Opens the host's firewall for the proxy and the tunnel |
 //! | `firewalld` | Detects a `firewalld` that blocks tasks |
+//! | `trial`, `faults` | Tries the kernel's features; tracks what this machine cannot do |
 //! | `probe` | Tests the network for `rialto doctor` |
 //!
 //! # Invariants
 //!
 //! - Once namespaces exist, a task starts only after its rules are loaded, and can send only from its own address. DNS
-//!   and etcd rely on both.
+//!   and etcd rely on both. Without the bridge table, only the tasks of the default namespace are connected.
 
 mod access;
 mod client_address;
@@ -59,6 +60,7 @@ mod dns_port;
 mod drift;
 mod encryption;
 mod fallback;
+mod faults;
 mod firewall;
 mod firewalld;
 mod forwarding;
@@ -95,6 +97,7 @@ mod stale_flows;
 mod tables;
 mod tcp_proxy;
 mod translations;
+mod trial;
 mod udp_relay;
 mod ufw;
 mod vxlan_address;
@@ -109,12 +112,15 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use rialto_data::base::ids::{ClaimId, PeerId};
+use rialto_data::model::app::NAMESPACE;
 use rialto_data::model::{Range, Subnet};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 pub use confinement::Separation;
 pub use dns_port::DNS_PORT;
+pub use faults::Lacks;
+use faults::Part;
 use namespace::{Namespace, TaskLink};
 use netlink::{Link, Netlink, Route};
 pub use overflow::host_networks;
@@ -126,7 +132,7 @@ pub use report::{PathHealth, PathKind, PathReport};
 pub use sources::{Source, Sources};
 
 /// How long a starting task waits for the first setup of the network. After a boot, the kernel must load modules for it.
-const SET_UP_WITHIN: Duration = Duration::from_secs(300);
+const SET_UP_WITHIN: Duration = Duration::from_secs(30);
 /// How long a starting task waits for a change of the machine's subnet.
 const READY_WITHIN: Duration = Duration::from_secs(10);
 /// The name prefix of every peer's bridge.
@@ -160,6 +166,7 @@ struct Inner {
     removals: removals::Removals,
     local_net: watch::Sender<Option<LocalNetwork>>,
     sources: Sources,
+    faults: faults::Faults,
     probes: probe::Registry,
     overflow: Mutex<overflow::Overflow>,
     tunnel: OnceLock<encryption::Attached>,
@@ -207,6 +214,20 @@ struct Names {
     group: u32,
 }
 
+impl Names {
+    fn of(me: PeerId) -> Self {
+        let id = me.hex();
+        Self {
+            bridge: format!("{BRIDGE}{}", &id[..8]),
+            tunnel: format!("{TUNNEL}{}", &id[..7]),
+            tap: format!("{TAP}{}", &id[..7]),
+            table: format!("rialto_{}", &id[..8]),
+            // Small numbers are left to the administrator.
+            group: u32::from_be_bytes([0x52, me.0[0], me.0[1], me.0[2]]),
+        }
+    }
+}
+
 /// The machine's subnet and the index of its bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LocalNetwork {
@@ -247,15 +268,7 @@ impl Network {
     /// Checks that this process can manage networks. It creates nothing yet. Call it within a Tokio runtime.
     pub fn open(settings: Settings) -> io::Result<Self> {
         nft::probe()?;
-        let id = settings.me.hex();
-        let names = Names {
-            bridge: format!("{BRIDGE}{}", &id[..8]),
-            tunnel: format!("{TUNNEL}{}", &id[..7]),
-            tap: format!("{TAP}{}", &id[..7]),
-            table: format!("rialto_{}", &id[..8]),
-            // Small numbers are left to the administrator.
-            group: u32::from_be_bytes([0x52, settings.me.0[0], settings.me.0[1], settings.me.0[2]]),
-        };
+        let names = Names::of(settings.me);
         let (machine, netlink) = (Arc::new(Namespace::own()?), Netlink::open()?);
         let round_trip = ping::RoundTrip::default();
         Ok(Self(Arc::new(Inner {
@@ -268,6 +281,7 @@ impl Network {
             spare: Default::default(),
             removals: removals::Removals::new(),
             local_net: watch::Sender::new(None),
+            faults: Default::default(),
             probes: Default::default(),
             overflow: Mutex::default(),
             tunnel: OnceLock::new(),
@@ -308,6 +322,7 @@ impl Network {
     /// Sets or clears the warning about the DNS server for tasks.
     #[doc(hidden)]
     pub fn set_dns_trouble(&self, trouble: Option<String>) {
+        self.0.faults.note(Part::Dns, trouble.clone());
         self.0.seen.lock().unwrap_or_else(PoisonError::into_inner).dns_trouble = trouble;
     }
 
@@ -322,17 +337,27 @@ impl Network {
         self.0.sources.clone()
     }
 
-    /// Waits a limited time until the rules confine a task and its address identifies it.
+    /// Waits a limited time until the rules confine a task and its address identifies it. Fails at once while the
+    /// network is known to be broken.
     #[doc(hidden)]
     pub async fn admit(&self, claim: ClaimId, namespace: &str, address: Ipv4Addr) -> Result<(), String> {
-        let admitted = timeout(SET_UP_WITHIN, self.0.sources.admitted(claim, namespace, address)).await;
-        admitted.map_err(|_| "the network rules for the task are not loaded; see the peer's log on its machine".into())
+        tokio::select! {
+            biased;
+            reason = self.0.faults.blocker(namespace != NAMESPACE) => Err(reason),
+            admitted = timeout(SET_UP_WITHIN, self.0.sources.admitted(claim, namespace, address)) => admitted.map_err(|_| {
+                "the network rules for the task are not loaded; see the peer's log on its machine".into()
+            }),
+        }
     }
 
-    /// Waits a limited time until the bridge and the rules exist.
+    /// Waits a limited time until the bridge and the rules exist, or the network is known to be broken.
     #[doc(hidden)]
     pub async fn wait_until_set_up(&self) {
-        set_up(self.0.local_net.subscribe()).await;
+        let is_separated = false;
+        tokio::select! {
+            () = set_up(self.0.local_net.subscribe()) => {}
+            _ = self.0.faults.blocker(is_separated) => {}
+        }
     }
 
     /// Creates a network namespace for a task and connects it to the bridge.
@@ -347,16 +372,24 @@ impl Network {
         claim: ClaimId,
         address: Ipv4Addr,
     ) -> Result<(Namespace, impl Future<Output = Result<Namespace, String>> + use<>), String> {
-        let describe = |error: io::Error| format!("cannot set up the task's network: {error}");
+        let describe = |error: io::Error| format!("cannot create the task's network namespace: {error}");
         let local_net = local_net_for(address, self.0.local_net.subscribe()).await?;
         self.before_start(&link_of(claim)).await;
         let new = self.0.spare.take(&self.0.machine).map_err(describe)?;
         let (namespace, unlinked) = new.open().await.map_err(describe)?;
         let (outer, gateway, group) = (link_of(claim), local_net.subnet.gateway(), self.0.names.group);
+        let inner = self.0.clone();
         let connect = async move {
             let isolated = !bridge_is_filtered();
             let link = TaskLink { outer, address, gateway, bridge: local_net.bridge, group, isolated };
-            unlinked.connect(link).await.map_err(describe)
+            let failed = |error| format!("cannot connect the task to the bridge {}: {error}", inner.names.bridge);
+            let namespace = unlinked.connect(link).await.map_err(failed)?;
+
+            // The table may have been lost since the task was admitted.
+            if inner.removals.stays_down(&link_of(claim)) {
+                return Err("the bridge table that separates namespaces is not loaded".into());
+            }
+            Ok(namespace)
         };
         Ok((namespace, connect))
     }
@@ -385,9 +418,8 @@ impl Network {
     /// Turns isolation on or off for all bridge ports, and adds them to the peer's group. Returns their names.
     async fn isolate(&self, bridge: u32, isolated: bool) -> io::Result<BTreeSet<String>> {
         let _frozen = self.0.removals.freeze().await;
-        let ended = self.0.removals.ended();
         let mut links = self.0.netlink.links().await?;
-        links.retain(|link| link.bridge == Some(bridge) && !ended.contains(&link.name));
+        links.retain(|link| link.bridge == Some(bridge) && !self.0.removals.stays_down(&link.name));
         for link in &links {
             self.0.netlink.port(&link.name, bridge, self.0.names.group, isolated).await?;
         }

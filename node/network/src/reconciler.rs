@@ -8,9 +8,11 @@ use std::sync::PoisonError;
 use std::time::Instant;
 
 use rialto_data::base::ids::PeerId;
+use rialto_data::model::app::NAMESPACE;
 use rialto_data::model::desired_network::Pair;
 use rialto_data::model::desired_network::Tenancy;
 use rialto_data::model::desired_network::{AppNet, Machines};
+use rialto_data::model::namespace::unqualify;
 use rialto_data::model::ports::HostPorts;
 use rialto_data::model::{Ranges, Subnet};
 use rialto_node_base::background::spawn_blocking;
@@ -23,6 +25,7 @@ use super::client_address::ClientAddresses;
 use super::departures::Departures;
 use super::encryption::Encryption;
 use super::fallback::SUSPECT_AFTER;
+use super::faults::{Part, as_piece};
 use super::forwarding::{self, Forwarding};
 use super::netlink::Route;
 use super::owners::Owners;
@@ -130,7 +133,24 @@ impl Reconciler {
         apps: &BTreeMap<String, AppNet>,
         separation: Option<Separation<'_>>,
     ) -> io::Result<()> {
-        let Some((range, (_, subnet))) = machines.ranges().zip(machines.own) else { return Ok(()) };
+        let applied = self.apply_steps(machines, apps, separation).await;
+
+        let describe = |error: &io::Error| {
+            format!("cannot set up the bridge or its rules: {}; see the peer's log and `dmesg`", as_piece(error))
+        };
+        self.network.0.faults.note(Part::Setup, applied.as_ref().err().map(describe));
+        applied.flatten()
+    }
+
+    /// An outer error keeps tasks from starting. An inner one does not: it may concern the path to a single machine,
+    /// which says nothing about this machine's fitness.
+    async fn apply_steps(
+        &mut self,
+        machines: &Machines,
+        apps: &BTreeMap<String, AppNet>,
+        separation: Option<Separation<'_>>,
+    ) -> io::Result<io::Result<()>> {
+        let Some((range, (_, subnet))) = machines.ranges().zip(machines.own) else { return Ok(Ok(())) };
         self.network.set_ranges(range);
         let apps = &*self.network.0.probes.add_to(apps);
         let restored = if self.has_drifted { self.restore_interfaces(range, subnet).await } else { Ok(()) };
@@ -168,6 +188,7 @@ impl Reconciler {
         self.stale_flows.before_load(&behind);
         self.tables.load(&desired, content).await?;
         self.stale_flows.after_load(behind, &live);
+        let can_separate = self.follow_bridge_table(apps).await?;
         self.forwarding.enable()?;
         let published = desired_ports.values().flatten().map(|(task, _)| Subnet::of(*task)).collect();
         self.client_addresses.probe(sealed, &published);
@@ -176,7 +197,7 @@ impl Reconciler {
         let mut troubles = unknown_addresses(desired_ports.keys(), &held, machines);
         troubles.extend(self.client_addresses.trouble(&desired));
         match separation {
-            Some(separation) => self.admit(subnet, apps, separation.tenancy).await?,
+            Some(separation) => self.admit(subnet, apps, separation.tenancy, can_separate).await?,
             None => {
                 self.owners = None;
                 self.network.0.sources.publish(subnet, None);
@@ -186,7 +207,7 @@ impl Reconciler {
         // Tasks may start from here on. The rules of the previous run stayed in force until now.
         self.network.0.local_net.send_if_modified(|ready| std::mem::replace(ready, self.local_net) != self.local_net);
         self.network.0.probes.set_loaded(apps, &desired_ports, &held);
-        reached.and(restored)
+        Ok(reached.and(restored))
     }
 
     /// Sets the mode of each pair for the next update. `machines` must come from the same view, and gets the addresses
@@ -403,8 +424,39 @@ impl Reconciler {
         all.filter_map(|(peer, ip)| if let IpAddr::V4(ip) = ip { Some((peer, ip)) } else { None }).collect()
     }
 
+    /// Disconnects the tasks outside the default namespace while the bridge table is missing, because they could send
+    /// from any address. Returns whether the table is in place, or not needed.
+    async fn follow_bridge_table(&self, apps: &BTreeMap<String, AppNet>) -> io::Result<bool> {
+        let error = self.tables.ports_error().await;
+        let describe = |error: &String| {
+            format!("the bridge table does not load: {}; boot a kernel with CONFIG_NF_TABLES_BRIDGE", as_piece(error))
+        };
+        self.network.0.faults.note(Part::BridgeTable, error.as_ref().map(describe));
+
+        let mut barred = BTreeSet::new();
+        if error.is_some() {
+            let separated = apps.iter().filter(|(key, _)| unqualify(key).0 != NAMESPACE);
+            barred.extend(separated.flat_map(|(_, app)| &app.here).map(|task| link_of(task.claim)));
+        }
+        let released = self.network.bar(barred).await?;
+
+        if let Some(local_net) = self.local_net
+            && !released.is_empty()
+            && error.is_none()
+        {
+            self.network.reconnect_tasks(local_net.bridge, Some(released)).await;
+        }
+        Ok(error.is_none())
+    }
+
     /// Ends the connections of addresses that have passed to another namespace, and then lets the new tasks start.
-    async fn admit(&mut self, subnet: Subnet, apps: &BTreeMap<String, AppNet>, tenancy: &Tenancy) -> io::Result<()> {
+    async fn admit(
+        &mut self,
+        subnet: Subnet,
+        apps: &BTreeMap<String, AppNet>,
+        tenancy: &Tenancy,
+        can_separate: bool,
+    ) -> io::Result<()> {
         let mut changes = self.owners.as_ref().unwrap_or(&Owners::default()).changes(subnet, apps, tenancy);
         if let (None, Some(local_net)) = (&self.owners, self.local_net) {
             // An earlier version may have created ports outside the group. Tasks that have a port keep their
@@ -418,7 +470,11 @@ impl Reconciler {
         if !reused.is_empty() {
             spawn_blocking(move || conntrack::forget_addresses(&reused)).await.map_err(io::Error::other).flatten()?;
         }
-        let tasks = self.owners.get_or_insert_default().record(changes, apps, tenancy);
+        let mut tasks = self.owners.get_or_insert_default().record(changes, apps, tenancy);
+        if !can_separate {
+            // A task that is not listed does not start.
+            tasks.retain(|_, (_, identity)| identity.as_ref().is_some_and(|identity| identity.namespace == NAMESPACE));
+        }
         self.network.0.sources.publish(subnet, Some(tasks));
         Ok(())
     }

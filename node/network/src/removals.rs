@@ -5,6 +5,7 @@
 //! is used for a second task.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -39,13 +40,20 @@ struct State {
     /// The namespaces by the names of their links. That of an adopted task is not open, nor one that is being removed.
     running: BTreeMap<String, Option<Namespace>>,
     ended: BTreeMap<String, Option<Namespace>>,
+    /// The links of running tasks that must stay down, because the rules cannot separate them.
+    barred: BTreeSet<String>,
     pause_at: Instant,
 }
 
 impl Removals {
     pub fn new() -> Self {
         Self {
-            state: Mutex::new(State { running: BTreeMap::new(), ended: BTreeMap::new(), pause_at: Instant::now() }),
+            state: Mutex::new(State {
+                running: BTreeMap::new(),
+                ended: BTreeMap::new(),
+                barred: BTreeSet::new(),
+                pause_at: Instant::now(),
+            }),
             places: Semaphore::new(WAITING_MAX),
             batch: Semaphore::new(BATCH),
             switching: RwLock::default(),
@@ -58,12 +66,17 @@ impl Removals {
     }
 
     /// Whether a link must stay down. The answer holds while the caller has [`Self::freeze`].
-    pub fn has_ended(&self, link: &str) -> bool {
+    pub fn stays_down(&self, link: &str) -> bool {
+        self.has_ended(link) || self.state().barred.contains(link)
+    }
+
+    /// Whether a link waits for its removal.
+    fn has_ended(&self, link: &str) -> bool {
         self.state().ended.contains_key(link)
     }
 
     /// The links for which [`Self::has_ended`] is true.
-    pub fn ended(&self) -> BTreeSet<String> {
+    fn ended(&self) -> BTreeSet<String> {
         self.state().ended.keys().cloned().collect()
     }
 
@@ -122,6 +135,25 @@ impl Network {
         let link = link_of(claim);
         self.0.removals.state().running.remove(&link);
         self.remove_link(link).await;
+    }
+
+    /// Sets these links down and keeps them so. Returns the links that this no longer applies to.
+    pub(super) async fn bar(&self, links: BTreeSet<String>) -> io::Result<BTreeSet<String>> {
+        let removals = &self.0.removals;
+        if links.is_empty() && removals.state().barred.is_empty() {
+            return Ok(links);
+        }
+
+        let _frozen = removals.freeze().await;
+        let before = std::mem::replace(&mut removals.state().barred, links.clone());
+        for link in &links {
+            match self.0.netlink.set_down(link).await {
+                // A task that has not started has no link.
+                Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) => {}
+                other => other?,
+            }
+        }
+        Ok(&before - &links)
     }
 
     /// Postpones the removals, except for one that frees the name or a port for the new link.

@@ -402,7 +402,10 @@ impl Routes {
                 self.network.remove_abandoned().await?;
                 make().await?
             }
-            made => made?,
+            Err(error) => {
+                return Err(io::Error::new(error.kind(), super::trial::no_device("vxlan", "CONFIG_VXLAN", &error)));
+            }
+            Ok(made) => made,
         };
         if self.network.packet_settings().no_offload
             && let Err(error) = packet_settings::disable_offload(&inner.names.tunnel)

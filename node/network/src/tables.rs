@@ -51,6 +51,8 @@ struct State {
     guard: Option<String>,
     /// Whether the kernel's tables may differ from `main` and `guard`.
     damaged: bool,
+    /// Why the table for bridge ports is not loaded, although `main` has one.
+    ports_error: Option<String>,
     /// Whether connections may have begun without the rules.
     unchecked: bool,
     /// Whether the main table is new, and does not record translations yet.
@@ -61,7 +63,7 @@ struct State {
 
 /// The desired content of the main table and of the table for bridge ports.
 struct Main {
-    /// The script that replaces the tables with their fixed parts.
+    /// The script that replaces the main table with its fixed parts.
     frame: String,
     rules: Ruleset,
     /// Present if the cluster separates namespaces.
@@ -70,14 +72,47 @@ struct Main {
 }
 
 impl Main {
-    /// Returns the script that loads this content into tables that have the given content.
-    fn script(&self, names: &Names, rules: &Ruleset, ports: Option<&Ruleset>) -> String {
-        let mut script = self.rules.script(&format!("ip {}", names.table), rules);
-        if let Some(wanted) = &self.ports {
-            script += &wanted.script(&format!("bridge {}", names.table), ports.unwrap_or(&Ruleset::default()));
+    /// `rules` is the main table's content for `desired`.
+    fn of(names: &Names, desired: &Desired<'_>, rules: Ruleset) -> Self {
+        let mut frame = rules::table(&names.table, &names.bridge, desired.range, desired.subnet);
+        frame += &client_address::table(names, desired.range, desired.subnet);
+        frame += &encryption::table(names);
+        frame += &fallback::table(names, desired.subnet);
+        frame += &dns_port::table(&names.table, desired.subnet);
+        frame += &internal::table(&names.table, desired.range);
+        if let Some(separation) = desired.separation {
+            frame += &confinement::table(names, desired, separation);
+        }
+
+        let ports = desired.separation.map(|_| ports::rules(desired));
+        Self { frame, rules, ports, access: Access::of(desired) }
+    }
+
+    /// Returns the script that loads this content into tables that have the content `before`.
+    fn changes(&self, names: &Names, before: &Main, has_ports_table: bool) -> String {
+        let mut script = self.rules.script(&format!("ip {}", names.table), &before.rules);
+        if has_ports_table && let Some((wanted, held)) = self.ports.as_ref().zip(before.ports.as_ref()) {
+            script += &wanted.script(&format!("bridge {}", names.table), held);
         }
         script
     }
+
+    /// Returns the script that replaces the main table.
+    fn main_script(&self, names: &Names) -> String {
+        nft::join_blocks(&self.frame) + &self.rules.script(&format!("ip {}", names.table), &rules::bare())
+    }
+
+    /// Returns the script that replaces the table for bridge ports. It is empty if there is no such table.
+    fn ports_script(&self, names: &Names) -> String {
+        let Some(wanted) = &self.ports else { return String::new() };
+        ports::table(names) + &wanted.script(&format!("bridge {}", names.table), &Ruleset::default())
+    }
+}
+
+/// Returns the script that replaces both tables. `rules` is the main table's content for `desired`.
+pub fn whole_script(names: &Names, desired: &Desired<'_>, rules: Ruleset) -> String {
+    let main = Main::of(names, desired, rules);
+    main.main_script(names) + &main.ports_script(names)
 }
 
 impl Tables {
@@ -99,18 +134,7 @@ impl Tables {
         let shared = &self.shared;
         self.job.get_or_insert_with(|| shared.start_restoring());
         let names = &shared.names;
-        let mut frame = rules::table(&names.table, &names.bridge, desired.range, desired.subnet);
-        frame += &client_address::table(names, desired.range, desired.subnet);
-        frame += &encryption::table(names);
-        frame += &fallback::table(names, desired.subnet);
-        frame += &dns_port::table(&names.table, desired.subnet);
-        frame += &internal::table(&names.table, desired.range);
-        if let Some(separation) = desired.separation {
-            frame += &confinement::table(names, desired, separation);
-            frame += &ports::table(names);
-        }
-        let ports = desired.separation.map(|_| ports::rules(desired));
-        let main = Main { frame, rules, ports, access: Access::of(desired) };
+        let main = Main::of(names, desired, rules);
         let mut state = shared.state.lock().await;
         let may_remain = main.ports.is_none() && state.main.as_ref().is_none_or(|before| before.ports.is_some());
         if may_remain && nft::shown("bridge", &names.table).await.is_some() {
@@ -118,7 +142,7 @@ impl Tables {
         }
         let script = match &state.main {
             Some(before) if before.frame == main.frame => {
-                Some(main.script(names, &before.rules, before.ports.as_ref()))
+                Some(main.changes(names, before, state.ports_error.is_none()))
             }
             Some(_) => None,
             None => {
@@ -163,8 +187,20 @@ impl Tables {
         self.shared.run(&mut state, &rules::no_tunnel(name)).await
     }
 
-    /// Checks that the main table exists, if the kernel sends no notifications.
+    /// Returns why the table for bridge ports is missing, although the last load needed it.
+    pub async fn ports_error(&self) -> Option<String> {
+        self.shared.state.lock().await.ports_error.clone()
+    }
+
+    /// Retries a missing table for bridge ports. Checks that the main table exists, if the kernel sends no
+    /// notifications.
     pub async fn check(&self) {
+        let mut state = self.shared.state.lock().await;
+        if state.ports_error.is_some() {
+            self.shared.load_ports(&mut state).await;
+        }
+        drop(state);
+
         if self.shared.monitor.is_none() && !nft::has_table(&self.shared.names.table).await {
             self.shared.mark_damaged(&mut *self.shared.state.lock().await);
         }
@@ -218,11 +254,10 @@ impl Shared {
             // The reload also undoes the changes that are still queued.
             self.read_changes(state);
             let Some(main) = &state.main else { return Ok(()) };
-            let content = main.script(&self.names, &rules::bare(), None);
-            let script =
-                [nft::join_blocks(&main.frame).as_str(), &content, state.guard.as_deref().unwrap_or_default()].concat();
+            let script = main.main_script(&self.names) + state.guard.as_deref().unwrap_or_default();
+            let ports = main.ports_script(&self.names);
             state.damaged = false;
-            if let Err(error) = self.run(state, &script).await {
+            if let Err(error) = self.replace(state, &script, &ports).await {
                 state.damaged = true;
                 return Err(error);
             }
@@ -238,6 +273,36 @@ impl Shared {
             tracing::debug!(%error, "cannot record translations; every removed task needs a conntrack dump");
         }
         Ok(())
+    }
+
+    /// Replaces the tables in one transaction. A kernel without the bridge family still gets the other tables.
+    async fn replace(&self, state: &mut State, others: &str, ports: &str) -> io::Result<()> {
+        match self.run(state, &[others, ports].concat()).await {
+            Ok(()) => state.ports_error = None,
+            Err(error) if ports.is_empty() => return Err(error),
+            Err(_) => {
+                self.run(state, others).await?;
+                // The first failure may have had a passing cause.
+                self.load_ports(state).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces only the table for bridge ports, and records the result.
+    async fn load_ports(&self, state: &mut State) {
+        let Some(main) = &state.main else { return };
+        let script = main.ports_script(&self.names);
+        let error = self.run(state, &script).await.err();
+
+        if let Some(error) = &error
+            && state.ports_error.is_none()
+        {
+            tracing::warn!(%error, "cannot load the bridge table; only tasks of the default namespace have a network");
+            // The reconciler must disconnect the other tasks.
+            self.firewall_changed.notify_one();
+        }
+        state.ports_error = error.map(|error| error.to_string());
     }
 
     async fn check_connections(&self, state: &mut State) {

@@ -159,7 +159,8 @@ impl Peer {
         // The brain must get the machine's description before any other input.
         components.introduce_machine(place).await;
 
-        // The proxy and the task network.
+        // The proxy and the task network. Its trial runs beside the following steps.
+        let network_tried = services::network_fitness::start(&cx, components.network.clone());
         let mut bound = listeners.ports();
         bound.proxy.ports = proxy.ports;
         let (proxy, proxy_events) = services::routes::start(&cx, proxy.settings, secrets.clone());
@@ -174,6 +175,8 @@ impl Peer {
             let _ = services::volume_scan::start(&cx, sessions).await;
         }
         let _ = copy_service.report_to(&cx).await;
+        // The peer bids once it knows its tasks, and must know by then what its network lacks.
+        let _ = network_tried.await;
         executor::forward_reports(&cx, reports, logs.clone(), sessions.clone());
 
         let locks = components.start_lock_replica(&data_dir, &copy_service);

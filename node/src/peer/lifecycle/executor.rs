@@ -152,7 +152,8 @@ fn network(config: &Config, me: PeerId, warnings: &Warnings) -> Option<Network> 
     match Network::open(settings) {
         Ok(network) => Some(network),
         Err(error) => {
-            let next_step = "pass --task-range none if this is intended";
+            let next_step = "install nftables, run `modprobe nf_tables` and restart the peer, \
+                             or pass --task-range none if this is intended";
             warn(
                 warnings,
                 format!("cannot set up the task network, so tasks use the host network: {error}; {next_step}"),

@@ -9,6 +9,7 @@
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
+//! - `network_fitness` tries the task network, and reports what it lacks.
 //! - `tunnel` runs the tunnel, keeps its table up to date, and publishes its key.
 //! - `place` reports the machine's network segments, and which members have dialled it.
 //! - `flaps` delays the reports of addresses while a link flaps.
@@ -49,6 +50,7 @@ pub mod leases;
 mod lock_monitor;
 pub mod locks;
 pub mod log_retention;
+pub mod network_fitness;
 pub mod overflow;
 mod permits;
 pub mod place;
