@@ -15,6 +15,7 @@
 //!
 //! - `Start` for a known task, or `Stop` for an ended one, repeats the task's last report. `Start` also applies its
 //!   limits to a task that still runs.
+//! - A start that fails through the machine's fault is repeated for a while before it reports `Failed`.
 //! - `Stop` for an unknown task reports `Failed`.
 //! - An ended task keeps its log until `Forget`, which moves it to the archive if there is one.
 //! - [`Executor::stop_all`] stops every task. Dropping the executor stops none.
@@ -30,6 +31,7 @@
 //! | `shim` | `rialtod shim` | Owns one container; see [`shim_main`]. A fork server starts these processes |
 //! | `enter` | `rialtod enter` | Serves one exec or copy session; see [`enter_main`] |
 //! | `daemon` | daemon | Supervises shims; implements [`Executor`] |
+//! | `start_fault` | shim, daemon | Tells a machine's faults from a task's own |
 //! | `released` | daemon | Implements the released form of the driver's port for tasks |
 //!
 //! # Files in `DATA/executor`
@@ -51,6 +53,7 @@ mod enter;
 mod oci;
 mod released;
 mod shim;
+mod start_fault;
 
 pub use daemon::block_volumes::BlockVolumes;
 pub use daemon::config::{Config, HostResources, Unseal};

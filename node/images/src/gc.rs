@@ -182,7 +182,8 @@ impl Images {
         let (free, _) = self.disk_bytes()?;
         if free < to_come {
             return Err(ImageError::Missing(format!(
-                "not enough disk space: the download needs {to_come} bytes and {free} are free"
+                "{}: the download needs {to_come} bytes and {free} are free",
+                crate::NO_SPACE
             )));
         }
         Ok(())

@@ -130,6 +130,9 @@ const LAYERS_MAX: usize = 500;
 /// The most concurrent blob downloads across all images.
 const BLOBS_AT_ONCE_MAX: usize = 8;
 
+/// The words with which an error says that this machine's disk has no room for a download.
+pub const NO_SPACE: &str = "not enough disk space";
+
 /// The reason why an image is invalid or unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {

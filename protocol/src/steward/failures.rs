@@ -7,7 +7,7 @@ use crate::base::ids::PeerId;
 use crate::base::order::OrderBy;
 use crate::ledger::index::ClaimEntry;
 use crate::model::ClaimState;
-use crate::wire::StopReason;
+use crate::wire::{StopReason, is_given_back};
 
 /// The number of consecutive failures from which they affect placement.
 const FAILURES_MIN: usize = 2;
@@ -15,14 +15,14 @@ const FAILURES_MIN: usize = 2;
 pub(super) const STABLE_MS: u64 = 600_000;
 
 /// Counts a slot's consecutive failures at `revision` by machine. The result is empty after a single failure, which
-/// says little about the machine.
+/// says little about the machine, unless the machine has given the task back.
 pub(crate) fn by_machine(entries: &[ClaimEntry], revision: u64) -> BTreeMap<PeerId, i32> {
     let is_past = |entry: &&ClaimEntry| entry.claim.revision == revision && entry.claim.state.has_ended();
     let mut ended: Vec<&ClaimEntry> = entries.iter().filter(is_past).collect();
     ended.order_by_key(last_first);
     let streak = ended.iter().take_while(|entry| has_failed(entry)).count();
     let mut counts = BTreeMap::new();
-    if streak >= FAILURES_MIN {
+    if streak >= FAILURES_MIN || ended.first().is_some_and(|last| is_given_back(&last.claim)) {
         ended[..streak].iter().for_each(|entry| *counts.entry(entry.owner).or_default() += 1);
     }
     counts
@@ -40,6 +40,14 @@ pub(crate) fn has_failed(entry: &ClaimEntry) -> bool {
 mod tests {
     use super::*;
     use crate::model::Claim;
+
+    #[test]
+    fn a_machine_that_gave_a_task_back_is_avoided_at_once() {
+        let reason = Some(format!("{}no bridge", crate::wire::MACHINE_FAULT));
+        let claim = Claim { state: ClaimState::Stopped, reason, ..Claim::default() };
+        let entry = ClaimEntry { owner: PeerId([1; 32]), claim: claim.into(), ended_ms: 0 };
+        assert_eq!(by_machine(&[entry], 0), [(PeerId([1; 32]), 1)].into());
+    }
 
     #[test]
     fn only_consecutive_failures_of_the_revision_count() {

@@ -10,8 +10,8 @@ use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::Loss;
 use crate::model::{Claim, ClaimState, Guard, Health, OnHeal, OnLost, Outcome, Restart, ServiceSpec};
-use crate::wire::StopReason;
 use crate::wire::market::Slot;
+use crate::wire::{StopReason, is_given_back};
 
 use super::array;
 use super::readiness::Readiness;
@@ -553,9 +553,12 @@ pub fn serves(entry: &ClaimEntry) -> bool {
     entry.claim.state == ClaimState::Running && entry.claim.health.serves()
 }
 
-/// Whether a task exited or failed soon after its start. A deliberate stop does not count.
+/// Whether a task exited or failed soon after its start. A deliberate stop does not count, but a task that its machine
+/// gave back does.
 pub(crate) fn ended_soon(entry: &ClaimEntry) -> bool {
-    matches!(entry.claim.state, ClaimState::Exited | ClaimState::Failed) && ran_ms(&entry.claim) < RAN_WELL_MS
+    let claim = &entry.claim;
+    let ended_itself = matches!(claim.state, ClaimState::Exited | ClaimState::Failed);
+    (ended_itself && ran_ms(claim) < RAN_WELL_MS) || is_given_back(claim)
 }
 
 /// The run time of a task that has ended.

@@ -6,6 +6,7 @@ mod ending;
 mod images;
 mod launch;
 mod network;
+mod start;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -262,43 +263,6 @@ impl Supervisor {
         }
     }
 
-    /// Runs a new task, from preparing its image to its exit.
-    async fn begin(
-        self: Arc<Self>,
-        claim: ClaimId,
-        spec: Arc<TaskSpec>,
-        mut stop_requests: watch::Receiver<StopRequest>,
-    ) {
-        let ordered = Instant::now();
-        self.emit(ExecutorEvent::Task { claim, report: TaskReport::Starting }).await;
-        let prepared = async {
-            self.admit(claim, &spec).await?;
-            let (images, leases, secrets, permit) = self.prepare(&spec).await?;
-            Ok((images, leases, secrets, self.attach_volumes(claim, &spec, permit).await?))
-        };
-        let ready: Result<_, String> = tokio::select! {
-            ready = prepared => ready,
-            _ = stop_requests.wait_for(|request| request.stop_by.is_some()) => Err("the task was stopped before it started".into()),
-        };
-        let launched = match ready {
-            Ok((images, leases, secrets, permit)) => {
-                self.launch(claim, spec, ordered, (images, leases, secrets)).await.map(|client| (client, permit))
-            }
-            Err(reason) => Err(reason),
-        };
-        match launched {
-            Ok((client, permit)) => self.supervise(claim, client, stop_requests, Some(permit)).await,
-            Err(reason) => {
-                let (dir, exit) = (self.dir(claim), Exit::failed(reason));
-                dir.clear();
-                if let Err(error) = dir.create().and_then(|()| dir.write_exit(&exit)) {
-                    warn!(%claim, %error, "cannot record the task's exit");
-                }
-                self.end(claim, &exit, &stop_requests).await;
-            }
-        }
-    }
-
     /// Obtains the image, the secrets and a start permit for a task.
     pub async fn prepare(&self, spec: &TaskSpec) -> Result<(TaskImages, Vec<Lease>, SecretFiles, Permit), String> {
         let secrets = self.open_secrets(spec).await?;
@@ -324,15 +288,27 @@ impl Supervisor {
         Ok(files)
     }
 
-    /// Follows a shim until its task has ended. Passes stop requests and lease renewals on to it.
+    /// Follows the shim of an adopted task, and reports the task's end.
     pub async fn supervise(
         self: &Arc<Self>,
         claim: ClaimId,
         mut shim: ShimClient,
         mut stop_requests: watch::Receiver<StopRequest>,
-        mut permit: Option<Permit>,
     ) {
         let _watch = self.parent_cgroups.watch();
+        let exit = self.follow(claim, &mut shim, &mut stop_requests, None).await;
+        self.end(claim, &exit, &stop_requests).await;
+        wait_for_close(&mut shim).await;
+    }
+
+    /// Follows a shim until its task has ended. Passes stop requests and lease renewals on to it.
+    async fn follow(
+        self: &Arc<Self>,
+        claim: ClaimId,
+        shim: &mut ShimClient,
+        stop_requests: &mut watch::Receiver<StopRequest>,
+        mut permit: Option<Permit>,
+    ) -> Exit {
         // When the shim counts as stuck, or `None` before the first stop request.
         let mut stuck_at: Option<Instant> = None;
         let plan = self.dir(claim).read_plan().ok();
@@ -439,7 +415,7 @@ impl Supervisor {
                         };
                         match pre_stop {
                             Some(command) => preparing = Some(self.prepare_stop(claim, command, stop_by)),
-                            None => stop(&mut shim, stop_by).await,
+                            None => stop(shim, stop_by).await,
                         }
                         stuck_at = Some(stop_by + STUCK_TIMEOUT);
                     }
@@ -462,7 +438,7 @@ impl Supervisor {
                     preparing = None;
                     let stop_by = stop_requests.borrow().stop_by;
                     if let Some(stop_by) = stop_by {
-                        stop(&mut shim, stop_by).await;
+                        stop(shim, stop_by).await;
                     }
                 }
                 () = sleep_until(stuck_at.unwrap_or_else(Instant::now)), if stuck_at.is_some() => {
@@ -483,10 +459,7 @@ impl Supervisor {
         if runs.is_none() && exit.exit_code.is_some() {
             self.report_missed_start(claim).await;
         }
-        self.end(claim, &exit, &stop_requests).await;
-
-        // While this connection is open, the shim leaves the parent cgroups to the daemon.
-        let _ = timeout(STUCK_TIMEOUT, async { while let Ok(Some(_)) = shim.receive().await {} }).await;
+        exit
     }
 
     /// Sends the report of a task's start, if it has been delayed.
@@ -533,6 +506,13 @@ impl Supervisor {
 
 fn is_spare(spec: &TaskSpec) -> bool {
     spec.container.options().tier == Tier::Spare
+}
+
+/// Waits until a shim has cleaned up after its task. Returns `false` if it is stuck.
+///
+/// While this connection is open, the shim leaves the parent cgroups to the daemon.
+async fn wait_for_close(shim: &mut ShimClient) -> bool {
+    timeout(STUCK_TIMEOUT, async { while let Ok(Some(_)) = shim.receive().await {} }).await.is_ok()
 }
 
 async fn stop(shim: &mut ShimClient, stop_by: Instant) {

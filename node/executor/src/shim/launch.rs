@@ -29,6 +29,7 @@ use super::output::Outputs;
 use super::{first_process, kill_all};
 use crate::oci::container::{self, Created, Process as FirstProcess, Streams};
 use crate::oci::{host_dev, rootfs};
+use crate::start_fault::{self, if_shortage, of_machine};
 
 /// The state that all containers of one shim share.
 pub(super) struct Launcher<'a> {
@@ -84,9 +85,9 @@ impl Launcher<'_> {
     /// Runs the task's steps, and then starts the task.
     pub fn start(&mut self, plan: &Plan, secrets: BTreeMap<usize, Vec<u8>>) -> Result<Task, String> {
         delegation::enter(self.hierarchies, &plan.cgroup)
-            .map_err(|error| format!("cannot join the systemd unit for tasks: {error}"))?;
+            .map_err(|error| of_machine(format!("cannot join the systemd unit for tasks: {error}")))?;
         let users = plan.remap.map(Users::make).transpose();
-        self.users = users.map_err(|error| format!("cannot create the task's user namespace: {error}"))?;
+        self.users = users.map_err(|error| of_machine(format!("cannot create the task's user namespace: {error}")))?;
         let dir = self.dir;
         let staged = self.stage(dir, plan, secrets.clone())?;
         self.run_steps(plan, &secrets)?;
@@ -98,10 +99,10 @@ impl Launcher<'_> {
     /// Mounts the file systems of a container. Its writable layer goes into `own`.
     pub fn stage(&self, own: &TaskDir, plan: &Plan, secrets: BTreeMap<usize, Vec<u8>>) -> Result<Staged, String> {
         let root = rootfs::assemble(own, plan, self.users.as_ref())
-            .map_err(|error| format!("cannot mount the task's root file system: {error}"))?;
-        let process = first_process(plan, &root)?;
+            .map_err(|error| of_machine(format!("cannot mount the task's root file system: {error}")))?;
+        let process = first_process(plan, &root).map_err(if_shortage)?;
         let mounts = mounts::lay(plan, &root, self.users.as_ref(), &process.user, secrets)
-            .map_err(|error| format!("cannot prepare the task's mounts: {error}"))?;
+            .map_err(|error| start_fault::of_mounts(self.dir, format!("cannot prepare the task's mounts: {error}")))?;
         Ok(Staged { root, process, mounts })
     }
 
@@ -110,12 +111,14 @@ impl Launcher<'_> {
         let Staged { root, process, mounts } = staged;
         let (streams, reads, attached) = streams_of(plan, &process.user)?;
         let console = plan.container.tty.then(|| streams.stdout.try_clone()).transpose();
-        let console = console.map_err(|error| format!("cannot open the task's console: {error}"))?;
-        self.hierarchies.hold(&plan.cgroup).map_err(|error| format!("cannot create the task's cgroup: {error}"))?;
+        let console = console.map_err(|error| of_machine(format!("cannot open the task's console: {error}")))?;
+        self.hierarchies
+            .hold(&plan.cgroup)
+            .map_err(|error| of_machine(format!("cannot create the task's cgroup: {error}")))?;
         delegation::outweigh_spare_tasks(self.hierarchies, &plan.cgroup);
         if plan.is_spare() {
             spare::demote_cgroup(self.hierarchies, &plan.cgroup)
-                .map_err(|error| format!("cannot lower the CPU priority of the spare task: {error}"))?;
+                .map_err(|error| of_machine(format!("cannot lower the CPU priority of the spare task: {error}")))?;
         }
         if !plan.container.sysctls.is_empty() {
             // They may refer to the task's interface.
@@ -123,19 +126,20 @@ impl Launcher<'_> {
         }
         let made =
             container::create(own, plan, self.hierarchies, &root, &mounts, self.users.as_ref(), process, streams);
-        let mut created = made.map_err(|error| format!("cannot create the container: {error}"))?;
-        container::restrict_devices(plan, self.hierarchies).map_err(|error| error.to_string())?;
-        host_dev::mount(&mounts, &created).map_err(|error| format!("cannot mount /dev: {error}"))?;
+        let mut created =
+            made.map_err(|error| start_fault::of_container(plan, format!("cannot create the container: {error}")))?;
+        container::restrict_devices(plan, self.hierarchies).map_err(|error| if_shortage(error.to_string()))?;
+        host_dev::mount(&mounts, &created).map_err(|error| if_shortage(format!("cannot mount /dev: {error}")))?;
         let outputs = Outputs::new(self.dir, plan, reads);
-        let outputs = outputs.map_err(|error| format!("cannot create the task's log: {error}"))?;
+        let outputs = outputs.map_err(|error| of_machine(format!("cannot create the task's log: {error}")))?;
         self.gate.pass()?;
-        let lease = lease_of(self.dir, plan)?;
+        let lease = lease_of(self.dir, plan).map_err(of_machine)?;
         let (init, pidfd) = self.begin(&mut created, plan, is_task)?;
         Ok(Task { init, pidfd, outputs, attached, lease, held: mounts.held, console })
     }
 
     fn begin(&mut self, created: &mut Created, plan: &Plan, is_task: bool) -> Result<(Pid, Pidfd), String> {
-        let describe = |error: io::Error| error.to_string();
+        let describe = |error: io::Error| of_machine(format!("cannot record the container's process: {error}"));
         let pid = created.pid().ok_or("the new container has no process")?;
         let pidfd = Pidfd::of(pid).map_err(describe)?;
         let reserved = Reservation::read(self.dir);
@@ -144,12 +148,15 @@ impl Launcher<'_> {
             protection::protect(self.hierarchies, &plan.cgroup, reserved.bytes);
         }
         if plan.is_spare() {
-            spare::demote_process(pid).map_err(|error| format!("cannot lower the spare task's priority: {error}"))?;
+            spare::demote_process(pid)
+                .map_err(|error| of_machine(format!("cannot lower the spare task's priority: {error}")))?;
         }
         self.mounts = is_task.then(|| File::open(format!("/proc/{pid}/ns/mnt")).ok()).flatten();
         self.shim_info.init = Process::of(pid);
         self.shim_info.started_at = is_task.then(wall_ms);
         self.dir.write_shim_info(&self.shim_info).map_err(describe)?;
+
+        // The program may run from here on, so no later error may be marked for another start.
         created.start().map_err(|error| format!("cannot start the container: {error}"))?;
         Ok((Pid::from_raw(pid), pidfd))
     }
@@ -160,7 +167,7 @@ type Reads = Vec<(Stream, OwnedFd)>;
 
 /// Creates the standard streams of a container whose first process runs as `user`.
 fn streams_of(plan: &Plan, user: &User) -> Result<(Streams, Reads, AttachedClients), String> {
-    let describe = |error: io::Error| error.to_string();
+    let describe = |error: io::Error| if_shortage(format!("cannot create the task's standard streams: {error}"));
     let owner = userns::owner(plan.remap, user).map_err(|error| format!("cannot map the task's user: {error}"))?;
     // Root in a user namespace can change a file's owner only if its group is mapped too.
     let group = plan.remap.map(|remap| remap.first.into());

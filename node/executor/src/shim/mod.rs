@@ -140,7 +140,7 @@ fn run(dir: &TaskDir, gate: Gate, table: Option<ShortTable>) -> io::Result<()> {
                 hierarchies.remove_parents(&plan.cgroup);
                 return dir.remove();
             }
-            Exit::failed(reason)
+            Exit::failed(crate::start_fault::settle(reason))
         }
     };
 

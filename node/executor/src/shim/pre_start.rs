@@ -11,6 +11,7 @@ use rialto_node_task::eviction;
 
 use super::launch::Launcher;
 use super::remove_cgroup;
+use crate::start_fault::of_machine;
 
 impl Launcher<'_> {
     /// Runs the steps of `plan` until one fails. Call it after the task's own mounts are prepared, so that the task's
@@ -26,7 +27,7 @@ impl Launcher<'_> {
     fn run_step(&mut self, plan: &Plan, secrets: BTreeMap<usize, Vec<u8>>) -> Result<(), String> {
         let scratch = self.dir.step();
         let created = scratch.create().and_then(|()| std::fs::create_dir_all(&plan.bench));
-        created.map_err(|error| format!("cannot create its directories: {error}"))?;
+        created.map_err(|error| of_machine(format!("cannot create its directories: {error}")))?;
         let task = self.stage(&scratch, plan, secrets).and_then(|staged| self.launch(&scratch, plan, staged, false));
         let task = task.map_err(|reason| format!("cannot start: {reason}"))?;
         let (code, expired) = task.run(plan, self.control, self.hierarchies);

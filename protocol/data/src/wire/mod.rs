@@ -278,6 +278,18 @@ pub const OVER_DISK_LIMIT: &str = "its namespace exceeded its disk limit";
 #[doc(hidden)]
 pub const GANG_BROKEN: &str = "its gang lost another task";
 
+/// The start of the reason for a start that failed through the machine's fault, before the task's program ran. It is
+/// stored in claims and in task directories, so it must not change.
+#[doc(hidden)]
+pub const MACHINE_FAULT: &str = "its machine could not start it: ";
+
+/// Whether a machine has given a task back, because it could not start it.
+#[doc(hidden)]
+pub fn is_given_back(claim: &crate::model::Claim) -> bool {
+    claim.state == crate::model::ClaimState::Stopped
+        && claim.reason.as_deref().is_some_and(|reason| reason.starts_with(MACHINE_FAULT))
+}
+
 impl StopReason {
     /// The reason as a message for users, which is stored in claims.
     ///

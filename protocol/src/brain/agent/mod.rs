@@ -16,6 +16,7 @@
 //! - `disk`: kills the tasks that write beyond the disk limit of their namespace.
 //! - `prepare`: gets ready for a replacement before the steward stops the old task.
 //! - `tasks`: applies the executor's reports, and recovers tasks after a restart.
+//! - `failed_starts`: gives back the tasks that this machine could not start.
 //! - `finished`: keeps finished claims, and drops them in time.
 //! - `orphans`: stops the tasks of apps whose deploy was lost.
 //! - `bundles`: stores the claims of frameworks, many in one record.
@@ -53,6 +54,7 @@ mod container;
 mod conversions;
 mod cpu;
 mod disk;
+mod failed_starts;
 mod file_servers;
 mod finished;
 mod frameworks;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::finished::CLEANUP_MS;
 use super::machine::drains;
 use super::required_ports::are_closed_ports_reported;
-use super::{Agent, GANG_HOLD_MS};
+use super::{Agent, GANG_HOLD_MS, failed_starts};
 use crate::action::Action;
 use crate::base::codec::decode;
 use crate::base::ids::ClaimId;
@@ -23,7 +23,7 @@ use crate::ledger::store_op::Local;
 use crate::market::bidder::LocalClaim;
 use crate::model::filesystem::HANGS;
 use crate::model::{Claim, ClaimState, Health, TaskSpec, closed_ports};
-use crate::wire::{OVER_DISK_LIMIT, StopReason};
+use crate::wire::{MACHINE_FAULT, OVER_DISK_LIMIT, StopReason, is_given_back};
 
 /// The exit code of a task that ran past its deadline, as in timeout(1).
 const OVERDUE_CODE: i32 = 124;
@@ -182,6 +182,7 @@ impl Agent {
 
         let text = match (claim.state, claim.exit_code) {
             (ClaimState::Failed, _) => format!("failed: {}", claim.reason.as_deref().unwrap_or("no reason given")),
+            _ if is_given_back(claim) => format!("given back: {}", claim.reason.as_deref().unwrap_or_default()),
             (ClaimState::Superseded, _) => superseded_text(env, claim),
             (_, Some(code)) if claim.oom_killed => format!("ended with code {code}, out of memory"),
             (state, Some(code)) => format!("{} with code {code}", state.word()),
@@ -297,6 +298,15 @@ impl Agent {
                 mine.claim.started_at.get_or_insert(mine.claim.accepted_at);
             }
             mine.claim.reason = Some("its container no longer existed when the machine restarted".into());
+
+            // Only the restart keeps this task from starting. With changed hardware, another copy of the disk may run it.
+            if state <= ClaimState::Starting && !may_have_run && is_confirmed && mine.spec.is_some() {
+                let missing = if may_start { "its rights under a hard limit" } else { "one of its volumes" };
+                let reason = format!("{MACHINE_FAULT}after a restart, the peer lacked {missing}");
+                mine.claim.state = failed_starts::state_after(env, &mine.claim, &reason);
+                mine.claim.reason = Some(reason);
+            }
+
             let claim = mine.claim.clone();
             self.end(env, &claim);
             self.write_claim(env, &claim, Urgency::Now);
@@ -385,7 +395,7 @@ fn apply_report(env: &mut Env, local: &mut LocalClaim, report: TaskReport) -> Ur
         }
         TaskReport::Failed { reason } => {
             claim.ended_at = Some(env.cx.now().wall);
-            claim.state = if is_stopping { stopped_state } else { ClaimState::Failed };
+            claim.state = if is_stopping { stopped_state } else { failed_starts::state_after(env, claim, &reason) };
             claim.reason = Some(reason);
             Urgency::Now
         }

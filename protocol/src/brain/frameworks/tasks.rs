@@ -17,8 +17,8 @@ use crate::framework::{Cause, Op, Placement, Submission, Task, TaskState, Update
 use crate::ledger::index::Slots;
 use crate::membership::Loss;
 use crate::model::{Claim, ClaimState};
-use crate::wire::StopReason;
 use crate::wire::framework::Body;
+use crate::wire::{StopReason, is_given_back};
 
 /// How long a claim of an unknown task may run, in ms. The stream that holds the task may still be in transit.
 const UNKNOWN_MS: u64 = 30_000;
@@ -67,6 +67,7 @@ fn report_of(claim: &Claim, is_killed: bool) -> Option<(TaskState, Option<Cause>
         // The container disappeared with a restart of its machine.
         ClaimState::Failed if claim.started_at.is_some() => (TaskState::Lost, Cause::MachineLost),
         ClaimState::Failed => (TaskState::Failed, Cause::Failed),
+        ClaimState::Stopped if is_given_back(claim) && !is_killed => (TaskState::Lost, Cause::MachineLost),
         ClaimState::Stopped | ClaimState::Preempted | ClaimState::Superseded => match stop() {
             Cause::Preempted => (TaskState::Preempted, Cause::Preempted),
             Cause::MachineLost => (TaskState::Lost, Cause::MachineLost),

@@ -13,6 +13,7 @@ use crate::market::auction::Auction;
 use crate::market::penalties::Penalties;
 use crate::model::ClaimState;
 use crate::steward::failures;
+use crate::wire::is_given_back;
 use crate::wire::market::Slot;
 
 impl Steward {
@@ -29,7 +30,7 @@ impl Steward {
             let prepared = self.prepared_on(app, name, revision, slot);
             // A crash is no reason to leave the data behind, but a machine that cannot start the task is.
             let last = entries.and_then(|entries| entries.iter().max_by_key(|entry| entry.claim.attempt));
-            let has_failed = |last: &&ClaimEntry| last.claim.state == ClaimState::Failed;
+            let has_failed = |last: &&ClaimEntry| last.claim.state == ClaimState::Failed || is_given_back(&last.claim);
             let cannot_start = last.filter(has_failed).is_some_and(|last| last.claim.started_at.is_none());
             for machine in volumes::local_data_holders(env, app, name, slot) {
                 if prepared.is_none_or(|other| other == machine) && !(cannot_start && penalties.contains_key(&machine))

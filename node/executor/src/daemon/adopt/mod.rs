@@ -34,6 +34,7 @@ use super::port_readiness;
 use super::shim_client::ShimClient;
 use super::task_table::{Phase, StopRequest};
 use crate::daemon::supervisor::Supervisor;
+use crate::start_fault;
 
 /// The exit code for SIGKILL. A container that dies with its shim ends with this code.
 const KILLED: i32 = 128 + 9;
@@ -150,7 +151,7 @@ async fn resume(supervisor: &Arc<Supervisor>, left: Adopted, deadline: Instant) 
         Some(Ok(shim)) => {
             supervisor.emit(ExecutorEvent::Task { claim, report }).await;
             let job_supervisor = supervisor.clone();
-            supervisor.job(async move { job_supervisor.supervise(claim, shim, stop_requests, None).await });
+            supervisor.job(async move { job_supervisor.supervise(claim, shim, stop_requests).await });
         }
         Some(Err(error)) => warn!(%claim, %error, "cannot connect to the task's shim"),
         // The shim may also have died between recording the exit and cleaning up.
@@ -230,11 +231,21 @@ pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies, deadline: Insta
             ended_at: wall_ms(),
             reason: Some("the task's shim process was killed".into()),
         },
+        None if has_never_run(dir) => Exit::failed(start_fault::of_machine(shim_failure(dir))),
         None => Exit::failed(shim_failure(dir)),
     };
     record_exit(dir, &exit);
     dir.clear();
     Some(exit)
+}
+
+/// Whether it is certain that a dead shim of this boot has not started the task's program. It records the start first.
+fn has_never_run(dir: &TaskDir) -> bool {
+    match dir.read_shim_info() {
+        Ok(shim_info) => shim_info.started_at.is_none(),
+        // Without the plan, another program may have deleted both files.
+        Err(error) => error.kind() == io::ErrorKind::NotFound && dir.read_plan().is_ok(),
+    }
 }
 
 /// Whether a live shim has its own task directory, of which `dir` is only a copy. Its task must be left alone.
@@ -283,6 +294,7 @@ fn shim_failure(dir: &TaskDir) -> String {
     let stderr = fs::read(dir.stderr_path()).unwrap_or_default();
     let stderr = String::from_utf8_lossy(&stderr);
     match stderr.trim() {
+        "" if start_fault::is_disk_full(dir) => "the disk of the data directory is full".into(),
         "" => "the task's shim process exited before it created the container".into(),
         text => format!("the task's shim process failed: {}", text.chars().take(CHARS_MAX).collect::<String>()),
     }
@@ -293,6 +305,23 @@ mod tests {
     use super::*;
     use rialto_node_base::sys::process::Process;
     use rialto_node_task::dir::ShimInfo;
+
+    #[test]
+    fn a_task_has_never_run_only_if_its_record_shows_that() {
+        let data = tempfile::tempdir().unwrap();
+        let dir = TaskDir::at(data.path());
+        assert!(!has_never_run(&dir), "the directory has been emptied");
+
+        for started_at in [None, Some(1)] {
+            let shim = Process { pid: 1, start_time: 0 };
+            let shim_info = ShimInfo { version: VERSION, boot_id: String::new(), shim, init: None, started_at };
+            dir.write_shim_info(&shim_info).unwrap();
+            assert_eq!(has_never_run(&dir), started_at.is_none());
+        }
+
+        fs::write(data.path().join("life.json"), "{").unwrap();
+        assert!(!has_never_run(&dir), "the record is damaged");
+    }
 
     #[test]
     fn after_a_reboot_the_exit_is_known_before_files_are_deleted() {

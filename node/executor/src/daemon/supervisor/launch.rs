@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use super::{SECCOMP_CACHE, SecretFiles, Supervisor, TaskImages};
 use crate::daemon::docker_socket;
 use crate::daemon::shim_client::ShimClient;
+use crate::start_fault::of_machine;
 
 /// The environment variable that gives tasks the address of the etcd API.
 const ETCD: &str = "RIALTO_ETCD";
@@ -43,19 +44,21 @@ impl Supervisor {
         let since = if ordered.elapsed() < ETC_AGE_MAX { ordered } else { Instant::now() - ETC_AGE_MAX };
         let (supervisor, task, (provide, provided)) = (self.clone(), spec.clone(), tokio::sync::oneshot::channel());
         let launched = self.runtime.spawn_blocking(move || {
-            let describe = |error| format!("cannot start the task: {error}");
             supervisor.etc.update(since.into_std());
             let plan = supervisor.write_plan(claim, &task, images);
             // From here on, the task's plan protects the images from garbage collection.
             drop(leases);
-            let namespace = provided.blocking_recv().map_err(|_| "the peer is shutting down".to_owned())??;
-            plan.and_then(|plan| supervisor.start_shim(claim, &plan, &secrets, namespace)).map_err(describe)
+            let namespace = provided.blocking_recv().map_err(|_| of_machine("the peer is shutting down"))?;
+            // The task's own fault comes first, because no other start can cure it.
+            let plan = plan.map_err(|error| format!("cannot start the task: {error}"))?;
+            let started = supervisor.start_shim(claim, &plan, &secrets, namespace?);
+            started.map_err(|error| of_machine(format!("cannot start the task's shim process: {error}")))
         });
         let mut provision = self.namespace_for(claim, &spec).await;
         let connect = provision.as_mut().ok().and_then(|(_, connect)| connect.take());
         drop(provide.send(provision.map(|(namespace, _)| namespace)));
         let (shim, gate) = launched.await.map_err(|error| format!("cannot start the task: {error}"))??;
-        gate.decide(OptionFuture::from(connect).await.unwrap_or(Ok(())));
+        gate.decide(OptionFuture::from(connect).await.unwrap_or(Ok(())).map_err(of_machine));
         Ok(shim)
     }
 
@@ -84,7 +87,7 @@ impl Supervisor {
         let TaskImages { main: image, steps: step_images } = images;
         let spec = &*docker_socket::without_missing_socket(spec);
         let dir = self.dir(claim);
-        dir.create()?;
+        dir.create().map_err(|error| in_data_directory(&error))?;
         let remap = userns::of_task(self.config.remap, &spec.container);
         if let Some(unsupported) = remap.and_then(|_| userns::unsupported_option(&spec.container)) {
             return Err(io::Error::other(unsupported));
@@ -113,7 +116,7 @@ impl Supervisor {
         self.add_names(claim, spec, &mut plan)?;
         self.add_workload(claim, spec, &mut plan)?;
         docker_socket::add_to_plan(&dir, spec, &mut plan);
-        dir.write_plan(&plan)?;
+        dir.write_plan(&plan).map_err(|error| in_data_directory(&error))?;
         Reservation::of(&spec.limits).into_iter().for_each(|reserved| reserved.write(&dir));
         if plan.leased {
             let none = || io::Error::other("the task needs a lease and has none");
@@ -133,7 +136,8 @@ impl Supervisor {
     ) -> io::Result<(ShimClient, Opener)> {
         let dir = self.dir(claim);
         let listener = dir.listen()?;
-        let connection = dir.connect()?;
+        // No step may fail after the fork: the next start would share the directory with this shim.
+        let client = ShimClient::over(dir.connect()?)?;
         let stdout = match mounts::has_secrets(plan) {
             true => mounts::secrets_memfd(secrets)?,
             false => File::options().write(true).open("/dev/null")?.into(),
@@ -152,7 +156,7 @@ impl Supervisor {
             // The shim repeats this step, and reports an error.
             let _ = self.hierarchies.hold(&plan.cgroup);
         }
-        Ok((ShimClient::over(connection)?, opener))
+        Ok((client, opener))
     }
 
     /// Returns the address at which a task reaches the etcd API, if this peer serves it.
@@ -201,4 +205,8 @@ impl Supervisor {
             docker_api: None,
         }
     }
+}
+
+fn in_data_directory(error: &io::Error) -> io::Error {
+    io::Error::other(of_machine(format!("cannot write to the data directory: {error}")))
 }

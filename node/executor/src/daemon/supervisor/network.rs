@@ -7,6 +7,7 @@ use rialto_data::model::TaskSpec;
 use rialto_node_network::namespace::Namespace;
 
 use super::Supervisor;
+use crate::start_fault::of_machine;
 
 /// Connects a new namespace to the task network.
 pub(super) type Connect = BoxFuture<'static, Result<(), String>>;
@@ -16,7 +17,7 @@ impl Supervisor {
     pub(super) async fn admit(&self, claim: ClaimId, spec: &TaskSpec) -> Result<(), String> {
         let own = spec.address.filter(|_| spec.network_of.is_none());
         let Some((network, address)) = self.config.network.as_ref().zip(own) else { return Ok(()) };
-        network.admit(claim, &spec.task.app.namespace, address).await
+        network.admit(claim, &spec.task.app.namespace, address).await.map_err(of_machine)
     }
 
     /// Creates or opens the network namespace of a task. There is none for a task on the host network.
@@ -33,7 +34,8 @@ impl Supervisor {
         }
         if options.disabled {
             let created = Namespace::with_loopback().await;
-            let namespace = created.map_err(|error| format!("cannot create the task's network namespace: {error}"))?;
+            let namespace =
+                created.map_err(|error| of_machine(format!("cannot create the task's network namespace: {error}")))?;
             return Ok((Some(namespace), None));
         }
         let Some(address) = spec.address else {
@@ -42,12 +44,11 @@ impl Supervisor {
                 false => Ok((None, None)),
             };
         };
-        let network = self
-            .config
-            .network
-            .clone()
-            .ok_or("the task has its own address, but task networking is now disabled on this machine")?;
-        let ((namespace, link), is_internal) = (network.begin_attach(claim, address).await?, options.internal);
+        let network = self.config.network.clone().ok_or_else(|| {
+            of_machine("the task has its own address, but task networking is now disabled on this machine")
+        })?;
+        let (namespace, link) = network.begin_attach(claim, address).await.map_err(of_machine)?;
+        let is_internal = options.internal;
         let connect = async move {
             let namespace = link.await?;
             if is_internal {
