@@ -19,6 +19,7 @@
 //! | The phase of ordered stops, also as a run of its own | [`stop_order`] |
 //! | The phase of block volumes, also as a run of its own | [`mirrors`] |
 //! | The phase of a gang that restarts together, also as a run of its own | [`gangs`] |
+//! | The phase of unfit machines, also as a run of its own | [`fitness`] |
 //! | The phase of routes, also as a run of its own | [`routes`] |
 //! | Proxies, and the phase of sleeping services, also as a run of its own | [`sleep`] |
 //! | The phase of the summaries of use, also as a run of its own | [`summaries`] |
@@ -52,6 +53,7 @@ pub mod disruptions;
 mod driver;
 pub mod duties;
 pub mod faults;
+pub mod fitness;
 pub mod floating;
 pub mod frameworks;
 pub mod gangs;

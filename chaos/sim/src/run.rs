@@ -251,6 +251,7 @@ pub(crate) fn run_seed(settings: &Settings, duty_bug: Option<DutyBug>) -> Outcom
                 run.world.exercise_floating(*seed, None);
             }
             run.world.exercise_capacity(*seed);
+            run.world.exercise_fitness(*seed);
         }
     }
     Outcome {

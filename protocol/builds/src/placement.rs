@@ -23,7 +23,17 @@ fn architecture_of(machine: &Machine) -> Option<&str> {
     Some(oci_architecture(label))
 }
 
-/// The most common architecture among the machines on which the service may run, or else among all.
+/// What a machine lacks for any build, as words that follow its name.
+fn lack(view: View<'_>, peer: &PeerId) -> Option<String> {
+    let mut service = ServiceSpec::default();
+    let mut options = service.container.options().clone();
+    options.build = true;
+    service.container.set_options(options);
+    view.lack_for(peer, &service)
+}
+
+/// The most common architecture among the machines on which the service may run, or else among all. It is an error if
+/// no machine of that architecture can build.
 pub fn architecture(view: View<'_>, request: &BuildRequest) -> Result<String, String> {
     let mut counts: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     for (_, machine, _) in view.open_machines() {
@@ -34,10 +44,19 @@ pub fn architecture(view: View<'_>, request: &BuildRequest) -> Result<String, St
     }
     counts.retain(|name, _| request.architectures.is_empty() || request.architectures.iter().any(|one| one == name));
     let most = counts.into_iter().min_by_key(|(_, count)| Reverse(*count));
-    most.map(|(name, _)| name.into()).ok_or_else(|| match request.architectures.first() {
+    let (architecture, _) = most.ok_or_else(|| match request.architectures.first() {
         Some(wanted) => format!("no machine of the architecture {wanted} is up"),
         None => "no machine that runs containers is up".into(),
-    })
+    })?;
+
+    // The service needs this architecture, so a fit machine of another one does not help.
+    let builders = view.open_machines().filter(|(_, machine, _)| architecture_of(machine) == Some(architecture));
+    let lacks: Option<Vec<String>> =
+        builders.map(|(peer, machine, _)| Some(format!("{} {}", machine.name, lack(view, &peer)?))).collect();
+    match lacks.and_then(|lacks| lacks.into_iter().next()) {
+        Some(lack) => Err(format!("no machine of the architecture {architecture} can build images: {lack}")),
+        None => Ok(architecture.into()),
+    }
 }
 
 /// The peer that fetches the base images and stores the result. A peer stores only images that it can run.
@@ -64,6 +83,7 @@ impl Search {
             vec![Constraint { label: Some(ARCHITECTURE.into()), equal: true, values: vec![architecture.into()] }];
         let mut machines = Vec::from_iter(view.open_machines());
         machines.retain(|(_, one, _)| architecture_of(one) == Some(architecture) && !self.failed.contains(&one.name));
+        machines.retain(|(peer, ..)| lack(view, peer).is_none());
         if !machines.is_empty() && !self.failed.is_empty() {
             all.push(Constraint { label: None, equal: false, values: self.failed.clone() });
         }

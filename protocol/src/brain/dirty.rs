@@ -10,6 +10,7 @@ use crate::action::Action;
 use crate::base::ids::AppId;
 use crate::brain::state::{Applied, State};
 use crate::model::volume_move::VolumeMove;
+use crate::model::{Mode, ServiceSpec};
 
 /// Work that is left for a later step of the tick.
 #[derive(Debug)]
@@ -100,7 +101,15 @@ impl Dirty {
             Applied::Volume { .. } | Applied::VolumeSize { .. } => self.mark_volumes(),
             Applied::Copy { is_turn: true, .. } => self.mark_volumes(),
             Applied::Copy { .. } | Applied::Conversion { .. } => self.machines_changed = true,
-            Applied::CopySupport | Applied::Fitness => (self.machines_changed, self.capacity) = (true, true),
+            Applied::CopySupport => (self.machines_changed, self.capacity) = (true, true),
+            Applied::Fitness => {
+                // The slots of a global service follow the machines that are fit for it.
+                let is_global = |service: &ServiceSpec| service.mode == Mode::Global;
+                let apps =
+                    state.documents().iter().filter(|(_, document)| document.spec.services.values().any(is_global));
+                apps.for_each(|(app, _)| self.mark_app(app.clone()));
+                (self.machines_changed, self.capacity) = (true, true);
+            }
             Applied::VolumeMove { record, .. } => {
                 self.mark_tasks_of(record);
                 self.mark_volumes();

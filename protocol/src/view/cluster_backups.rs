@@ -54,7 +54,11 @@ impl View<'_> {
         let asks = Vec::from_iter(to.starts_with('/').then(|| format!("bind={to}/_cluster")));
         let machines = &self.brain.index().machines;
         let allows = |peer: &PeerId| machines.get(peer).is_some_and(|one| unallowed(&asks, &one.allows).is_none());
-        self.brain.env.eligible_for(Duty::Backup).filter(allows).collect()
+        let allowed = self.brain.env.eligible_for(Duty::Backup).filter(allows);
+
+        // If no machine is fit, the failure of an attempt tells the user why.
+        let (unfit, fit): (Vec<PeerId>, Vec<PeerId>) = allowed.partition(|peer| self.is_unfit_for_duty(peer));
+        if fit.is_empty() { unfit } else { fit }
     }
 
     /// The machine that sets up the backups to a target, which is this one if possible.

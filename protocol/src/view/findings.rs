@@ -57,6 +57,7 @@ impl View<'_> {
 
     pub(super) fn findings_within(&self, reach: Reach) -> Vec<Finding> {
         let mut all = self.machine_findings();
+        all.extend(self.fitness_findings());
         all.extend(self.obstacles(reach));
         for (document, name) in self.services_within(reach) {
             all.extend(self.availability_findings(document, name));

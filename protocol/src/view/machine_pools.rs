@@ -44,7 +44,7 @@ impl<'a> View<'a> {
             (
                 self.brain.state().is_pooled(peer),
                 machine.draining,
-                matches!(machine.executor, Executor::None(_)),
+                matches!(machine.executor, Executor::None(_)) || self.is_unfit_for_duty(peer),
                 **peer,
             )
         });

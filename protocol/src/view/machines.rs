@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::findings::lines;
+use crate::api::findings::{Finding, lines};
 use crate::api::{HOLD_PREFIX, HoldWarning, MachineRow, ResourceRow, Status, TypedStatus};
 use crate::base::ids::PeerId;
 use crate::base::order::OrderBy;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::{Held, Loss, Pace, State};
 use crate::model::constraint::ARCHITECTURE;
+use crate::model::fitness::Ability;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, GPUS, MEMORY_BYTES};
 use crate::model::{ClaimState, Executor, Machine, Resources};
 use crate::steward::slot::last_machine;
@@ -124,6 +125,7 @@ impl View<'_> {
             State::Suspect => "suspect",
             State::Alive if matches!(machine.executor, Executor::None(_)) => "no-executor",
             State::Alive if machine.draining => "draining",
+            State::Alive if self.brain.state().lack(peer, Ability::Containers).is_some() => "no-executor",
             State::Alive => "alive",
         }
     }
@@ -134,7 +136,7 @@ impl View<'_> {
         let used = self.brain.index().used(peer);
         let reason = match &machine.executor {
             Executor::None(reason) => Some(reason.clone()),
-            _ => None,
+            _ => self.describe_lacks(peer),
         };
         Some(MachineRow {
             name: machine.name.clone(),
@@ -180,8 +182,9 @@ impl View<'_> {
         let claims = self.claims_within(reach);
         let running = claims.filter(|entry| entry.claim.state == ClaimState::Running && self.absence(entry).is_none());
         let mut findings = self.findings_within(reach);
+        let is_lack = |finding: &Finding| [Finding::MACHINE_UNFIT, Finding::MACHINE_FAULT].contains(&finding.kind);
         // The driver says more about this machine's disk.
-        findings.retain(|finding| finding.machine != Some(self.brain.me()));
+        findings.retain(|finding| finding.machine != Some(self.brain.me()) || is_lack(finding));
         let waiting = self.summarize_waiting_apps(&mut findings);
         Status {
             cluster_id: self.brain.config().cluster.hex(),

@@ -7,7 +7,6 @@ use super::View;
 use super::network::selected;
 use crate::membership::State;
 use crate::model::ClaimState;
-use crate::model::app::NAMESPACE;
 pub use crate::model::desired_network::{HostPort, NamespaceNet, Tenancy};
 use crate::model::namespace::{Namespace, qualify};
 use crate::model::policy::MACHINE_ADDRESSES;
@@ -16,8 +15,7 @@ impl View<'_> {
     /// Whether the task network must tell namespaces apart. A removed namespace counts, because a machine that was cut
     /// off may still run its tasks.
     pub fn separates_namespaces(&self) -> bool {
-        let is_confined = |namespace: &Namespace| namespace.name != NAMESPACE || !reaches_machines(namespace);
-        self.namespaces().any(is_confined) || self.removed_namespaces().next().is_some()
+        self.brain.state().separates_namespaces()
     }
 
     /// The state for separating namespaces, or `None` if that is not needed.

@@ -112,6 +112,7 @@ impl View<'_> {
             used.0.retain(|_, amount| *amount > 0);
             encode_to(&mut hasher, &(peer, self.is_up_now(peer), machine.draining, &machine.executor, used));
             encode_to(&mut hasher, &(&machine.name, &machine.labels, &machine.capacity, &machine.allows));
+            self.brain.state().lacks(peer).for_each(|(ability, _)| encode_to(&mut hasher, &ability.key()));
         }
         encode_to(&mut hasher, &self.machines_with_full_disk());
         self.namespaces().for_each(|namespace| encode_to(&mut hasher, namespace));

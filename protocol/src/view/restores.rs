@@ -291,6 +291,7 @@ impl View<'_> {
             // Concurrent restores do not see each other's volumes, so each slot prefers another machine.
             let is_out_of_turn = turn.is_some_and(|slot| slot % fit.len() != at);
             (
+                !self.can_run_host_tasks(peer),
                 has_copies && self.brain.state().lacks_copy_support(peer).is_some(),
                 is_full,
                 crowding,

@@ -467,6 +467,7 @@ impl View<'_> {
 
     fn can_run_restic(&self, peer: &PeerId, machine: &Machine) -> bool {
         machine.executor == Executor::Container
+            && self.can_run_host_tasks(peer)
             && !machine.draining
             && !self.has_departed(peer)
             && self.brain.members().state(peer) == State::Alive

@@ -15,6 +15,7 @@
 //!
 //! The module `clones` checks [`ONE_IDENTITY`], `frameworks` checks [`FRAMEWORKS`], and `stop_order` checks
 //! [`STOP_ORDER`]. `copies` checks [`PRIMARY_ONLY`] and [`COPIES_KEPT`]. `floating` checks [`ONE_HOLDER`].
+//! `fitness` checks [`FIT_MACHINES`].
 //! `pools` checks [`POOL_MAX`], [`POOL_LEAKS`], [`POOL_OWN`] and [`POOL_VOLUMES`].
 //! `duties` checks [`NOTIFICATIONS`], [`SOURCES`], [`CERTIFICATES`], [`SCHEDULED_BACKUPS`], [`DRILLS`],
 //! [`FOLLOWED_IMAGES`], [`ONE_MOMENT`], [`RESTORES_END`], [`RESTORES_TRUE`],
@@ -136,6 +137,8 @@ pub const ROUTES: &str = "routes-apart";
 pub const GRAPH: &str = "graph-order";
 /// No task is stopped before its dependents, and no sidecar before its owner.
 pub const STOP_ORDER: &str = "stop-order";
+/// No machine accepts a task that needs an ability which it lacks, and a lack that has passed keeps no task waiting.
+pub const FIT_MACHINES: &str = "fit-machines";
 /// Every scheduled time runs, and runs only once if there is no fault.
 pub const SCHEDULED_RUNS: &str = "instants-run";
 /// A rollout keeps as many tasks running as its policy requires.

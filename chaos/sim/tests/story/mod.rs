@@ -20,6 +20,7 @@ mod failover;
 mod fair_share;
 mod file_servers;
 mod finished;
+mod fitness;
 mod floating;
 mod followed_images;
 mod forecast_ties;

@@ -53,8 +53,9 @@ pub async fn add(client: &Client, out: Output, add: &AddMachine) -> Result<(), F
             .hint("see `journalctl -u rialtod` there, and check that the machines reach each other on TCP 7400")
     })??;
     report(format!("{destination} is a member of the cluster, with the name {}", machine.name));
-    if let Some(reason) = machine.reason.as_ref().filter(|_| machine.state == "no-executor") {
-        report(format!("warning: {} cannot run tasks: {reason}", machine.name));
+    if let Some(reason) = &machine.reason {
+        let which = if machine.state == "no-executor" { "tasks" } else { "all tasks" };
+        report(format!("warning: {} cannot run {which}: {reason}", machine.name));
     }
     out.data(&machine, String::new)
 }

@@ -389,12 +389,16 @@ pub fn placement_error(view: View<'_>, spec: &AppSpec) -> Option<Problem> {
         let mut message = format!("no machine can ever run this app: {short}");
         let mut hint = "lower the requirements, or add a machine that meets them";
         let machines = view.machines();
-        if machines.iter().all(|row| row.reason.is_some())
+        if machines.iter().all(|row| row.reason.is_some() && row.state != "alive")
             && let Some(row) = machines.iter().find(|row| row.this).or(machines.first())
         {
             message += &format!("; on {}, {}", row.name, row.reason.as_deref().unwrap_or_default());
             hint = "correct that and restart the peer, or add a machine that can run tasks; see `rialto doctor`";
         }
+        return Some(Problem::new(ErrorCode::Unplaceable, message).at("spec").hint(hint));
+    }
+    if let Some(message) = view.unfit_for(spec) {
+        let hint = "correct that, or add a machine that is fit; `rialto machine ls` shows what each one lacks";
         return Some(Problem::new(ErrorCode::Unplaceable, message).at("spec").hint(hint));
     }
     let images = view.images();

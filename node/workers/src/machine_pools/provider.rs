@@ -54,8 +54,8 @@ impl<'a> Task<'a> {
         let mut provider = Self { task: SystemTask::new(&scoped, SystemKind::Provider).await?, pool };
         let mut machine = None;
         let mut service = pool.provider.service.clone();
-        let takes_tasks = scoped
-            .read(|view| view.machines().iter().any(|row| row.this && row.state != "draining" && row.reason.is_none()));
+        let needs = service.clone();
+        let takes_tasks = scoped.read(move |view| view.takes_tasks_of(&needs));
         if takes_tasks.await? && service.constraints.is_empty() {
             // The pool never deletes its controller.
             service.constraints = vec![Constraint { label: None, equal: true, values: vec![scoped.machine.clone()] }];

@@ -18,7 +18,7 @@ use rialto_protocol::model::backup_task::BackupTask;
 use rialto_protocol::model::constraint::Constraint;
 use rialto_protocol::model::resources::MEMORY_BYTES;
 use rialto_protocol::model::system_task::SystemKind;
-use rialto_protocol::model::{AppSpec, Executor, ServiceSpec};
+use rialto_protocol::model::{AppSpec, ServiceSpec};
 use rialto_protocol::view::View;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -133,8 +133,8 @@ fn spec(view: View<'_>) -> AppSpec {
     let fixed = BackupTask::app(view.cluster_time(), "", SERVICE.into(), None);
     // A pool does not drain a machine with a job that has run for long.
     let pooled = view.pooled_machines();
-    let lasting = view.open_machines().filter(|(peer, machine, _)| {
-        !pooled.is_empty() && !pooled.contains(peer) && !matches!(machine.executor, Executor::None(_))
+    let lasting = view.open_machines().filter(|(peer, ..)| {
+        !pooled.is_empty() && !pooled.contains(peer) && view.has_executor(peer) && view.can_run_host_tasks(peer)
     });
     let values: Vec<String> = lasting.take(MACHINES_MAX).map(|(peer, ..)| view.name_of(&peer)).collect();
     let constraints = if values.is_empty() { vec![] } else { vec![Constraint { label: None, equal: true, values }] };

@@ -56,7 +56,7 @@ pub struct MachineRow {
     /// the responding peer, it is self-reported and present only from one second upwards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_ms: Option<i64>,
-    /// The reason why the machine cannot run tasks.
+    /// The reason why the machine cannot run tasks, or some kinds of tasks.
     #[serde(default)]
     pub reason: Option<String>,
     /// Whether this is the responding peer.

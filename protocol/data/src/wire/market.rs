@@ -176,6 +176,10 @@ pub mod full {
     pub const RESERVED: &str = "reserved for others";
 }
 
+/// The start of a [`DeclineReason::NoExecutor`] that concerns only the tasks which need some ability.
+#[doc(hidden)]
+pub const INABILITY: &str = "it cannot ";
+
 impl std::fmt::Display for DeclineReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -193,7 +197,10 @@ impl std::fmt::Display for DeclineReason {
             DeclineReason::Rights(Shortfall { dimension, held: Some(_), .. }) => write!(f, "hard limit: {dimension}"),
             DeclineReason::Rights(_) => f.write_str("hard limit: no spare rights, and no quorum of the lock group"),
             DeclineReason::Isolated => f.write_str("isolated from all other machines"),
-            DeclineReason::NoExecutor(reason) => write!(f, "cannot run tasks: {reason}"),
+            DeclineReason::NoExecutor(reason) => match reason.strip_prefix(INABILITY) {
+                Some(action) => write!(f, "cannot {action}"),
+                None => write!(f, "cannot run tasks: {reason}"),
+            },
             DeclineReason::NoImage(image) => write!(f, "image {image} not found"),
             DeclineReason::Unsupported(what) => write!(f, "not supported: {what}"),
         }

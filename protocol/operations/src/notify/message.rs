@@ -146,6 +146,7 @@ fn lines(events: &[NotifyEvent]) -> Vec<String> {
 pub(super) fn recovery(kind: &str, subject: &str, is_forecast_off: bool) -> String {
     match kind {
         Trouble::MACHINE_DOWN => format!("machine {subject} is no longer down"),
+        Trouble::MACHINE_UNFIT => format!("machine {subject} is no longer unfit for tasks"),
         Trouble::DISK_FILLING => format!("the disk of {subject} is no longer short of space"),
         Trouble::TASK_FAILING => format!("{subject} no longer keeps failing"),
         Trouble::SERVICE_DOWN => format!("{subject} no longer lacks tasks"),

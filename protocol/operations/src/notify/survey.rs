@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rialto_protocol::model::setting::{CLUSTER, Topic};
 use rialto_protocol::view::{Trouble, View};
-use rialto_protocol::wire::PROTOCOL_TRUST;
+use rialto_protocol::wire::{PROTOCOL_TRUST, PROTOCOL_V6};
 use serde::{Deserialize, Serialize};
 
 use super::digest;
@@ -97,6 +97,9 @@ pub(super) fn survey(view: &View<'_>) -> Vec<Trouble> {
     // An older peer that became the sender would report an incident that it does not know as ended.
     if !view.all_support(PROTOCOL_TRUST) {
         all.iter_mut().for_each(|trouble| trouble.is_uncertain |= !KINDS_OF_PROTOCOL_4.contains(&trouble.kind));
+    }
+    if !view.all_support(PROTOCOL_V6) {
+        all.iter_mut().for_each(|trouble| trouble.is_uncertain |= trouble.kind == Trouble::MACHINE_UNFIT);
     }
     all
 }

@@ -1,9 +1,10 @@
 //! The check that a new version must pass: it does everything that the old version did on this machine.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::base::time::rfc3339;
+use rialto_protocol::model::fitness::Ability;
 use rialto_protocol::view::{TaskFilter, View};
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,8 @@ pub struct Health {
     pub is_heard: bool,
     /// The claims of the settled tasks that run.
     running: BTreeSet<String>,
+    /// The abilities that the machine lacks, by their keys, each as a message. `None` if the version tries none.
+    lacks: Option<BTreeMap<String, String>>,
     #[serde(skip)]
     failed: BTreeSet<String>,
 }
@@ -33,7 +36,12 @@ impl Health {
     /// Reads what the ledger shows about the machine `me`. The caller adds the rest.
     pub fn read(view: &View<'_>, me: PeerId, now_ms: u64) -> Self {
         let Some((_, machine)) = view.machine(&me.hex()) else { return Self::default() };
-        let mut health = Self { has_executor: machine.reason.is_none(), ..Self::default() };
+        let describe = |(ability, reason): (Ability, String)| {
+            (ability.key().to_string(), format!("it cannot {}: {reason}", ability.action()))
+        };
+        let lacks: BTreeMap<String, String> = view.lacks(&me).into_iter().map(describe).collect();
+        let mut health = Self { has_executor: view.has_executor(&me), lacks: Some(lacks), ..Self::default() };
+
         let (all, settled) =
             (TaskFilter { all: true, ..TaskFilter::default() }, rfc3339(now_ms.saturating_sub(SETTLED_MS)));
         let rows = view.everywhere().flat_map(|view| view.tasks(&all));
@@ -52,8 +60,22 @@ impl Health {
         Self { running: BTreeSet::new(), ..self }
     }
 
+    /// An ability that the machine has had `before`, and lacks now.
+    fn new_lack(&self, before: &Self) -> Option<&String> {
+        let had = |key: &str| match &before.lacks {
+            Some(lacks) => !lacks.contains_key(key),
+            // Only its tasks show what a version without trials could do.
+            None => key == Ability::Containers.key() && !before.running.is_empty(),
+        };
+        self.lacks.iter().flatten().find(|(key, _)| had(key)).map(|(_, message)| message)
+    }
+
     /// Names something that worked `before` and does not work now.
     pub fn regression(&self, before: &Self) -> Option<String> {
+        if let Some(lack) = self.new_lack(before) {
+            return Some(lack.clone());
+        }
+
         let abilities = [
             (before.has_executor, self.has_executor, "it cannot run tasks"),
             (before.has_network, self.has_network, "its task network is not set up"),
@@ -81,6 +103,16 @@ mod tests {
         assert_eq!(Health { has_proxy: true, ..before.clone() }.regression(&before), None);
         let fault = Health { has_quorum: false, ..before.clone() }.regression(&before);
         assert_eq!(fault.as_deref(), Some("it reaches no quorum of the lock group"));
+    }
+
+    #[test]
+    fn only_a_new_lack_is_a_regression() {
+        let fit = Health { lacks: Some(BTreeMap::new()), ..Health::default() };
+        let lacks = [(Ability::Layers.key().to_string(), "no overlay".to_string())].into();
+        let unfit = Health { lacks: Some(lacks), ..Health::default() };
+        assert_eq!(unfit.regression(&fit).as_deref(), Some("no overlay"));
+        assert_eq!(unfit.regression(&unfit), None);
+        assert_eq!(unfit.regression(&Health::default()), None);
     }
 
     #[test]

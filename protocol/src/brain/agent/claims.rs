@@ -136,6 +136,7 @@ impl Agent {
         let machine = env.state.index().machines.get(&env.cx.me());
         machine
             .and_then(|machine| rules::unfit_for_namespace(env, app, machine))
+            .or_else(|| rules::decline_for_lack(env, solicit))
             .or_else(|| decline_shared_network(env, app, service))
             .or_else(|| decline_for_disk(env, app, service))
             .or_else(|| file_servers::absent_server(env, app, service))
@@ -199,6 +200,12 @@ impl Agent {
         }
         if self.closed_to(env, &award.app, &award.service).is_some() {
             return env.cx.send(from, nack(NackReason::Draining));
+        }
+
+        // This machine may have lost an ability since its bid, or may not have known the service then.
+        if rules::Needs::of_award(award).unmet_on(env, &env.cx.me()).is_some() {
+            self.released(env, &Release { auction, bid });
+            return env.cx.send(from, nack(NackReason::Expired));
         }
 
         let fits = match env.shares() {

@@ -44,6 +44,7 @@
 //! - `peaks`: reports the peak use of services to their stewards.
 //! - `oom_kills`: reports the processes of running tasks that the kernel has killed.
 //! - `spare`: estimates the spare capacity, and evicts spare tasks.
+//! - `fitness`: publishes the abilities that this machine lacks, and gives up the claims that need them.
 //! - `machine`: follows this machine's description and measurements.
 
 mod budget;
@@ -55,6 +56,7 @@ mod cpu;
 mod disk;
 mod file_servers;
 mod finished;
+mod fitness;
 mod frameworks;
 mod gangs;
 mod global;

@@ -162,6 +162,9 @@ impl Agent {
         service: &ServiceSpec,
     ) -> Result<bool, DeclineReason> {
         let (now, steward) = (env.cx.now(), env.cx.me());
+        if let Some(lack) = rules::Needs::of_service(service).unmet_on(env, &steward) {
+            return Err(lack.decline());
+        }
         // The task preempts nothing while it still runs elsewhere.
         let solicit =
             Solicit { priority: i32::MIN, ..rules::solicit_for(env, 0, &task.app, &task.service, service, 1) };
@@ -210,6 +213,9 @@ impl Agent {
         }
         if let Some(ask) = unallowed(&award.container.asks(), &self.bidder.allows) {
             return Err(DeclineReason::Forbidden(ask.into()));
+        }
+        if let Some(lack) = rules::Needs::of_award(award).unmet_on(env, &env.cx.me()) {
+            return Err(lack.decline());
         }
         let astray =
             volumes::unavailable(env, &solicit.volumes).filter(|_| !volumes::is_converting(env, &solicit.volumes));

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::finished::CLEANUP_MS;
+use super::fitness::end_given_up;
 use super::machine::drains;
 use super::required_ports::are_closed_ports_reported;
 use super::{Agent, GANG_HOLD_MS};
@@ -22,6 +23,7 @@ use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::LocalClaim;
 use crate::model::filesystem::HANGS;
+use crate::model::fitness::was_given_up;
 use crate::model::{Claim, ClaimState, Health, TaskSpec, closed_ports};
 use crate::wire::{OVER_DISK_LIMIT, StopReason};
 
@@ -124,6 +126,9 @@ impl Agent {
             }
             claim.reason.take_if(|reason| closed_ports::is_description(reason));
             claim.health = Health::None;
+            if was_given_up(&before) {
+                end_given_up(env, claim, before.reason.clone());
+            }
         }
         let claim = claim.clone();
         if claim == before {
@@ -301,6 +306,7 @@ impl Agent {
             self.end(env, &claim);
             self.write_claim(env, &claim, Urgency::Now);
         }
+        self.give_up_unstartable(env);
         self.capacity_freed = true;
         env.dirty.mark_capacity();
     }

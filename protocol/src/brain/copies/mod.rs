@@ -189,6 +189,7 @@ impl Copies {
             }
             Applied::VolumeSize { .. }
             | Applied::Namespace { .. }
+            | Applied::Fitness
             | Applied::Hardware
             | Applied::Place
             | Applied::CopySupport => {

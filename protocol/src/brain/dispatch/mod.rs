@@ -10,7 +10,7 @@ mod messages;
 mod records;
 mod requests;
 
-use crate::brain::{Brain, agent, copies, resources, volumes};
+use crate::brain::{Brain, agent, copies, volumes};
 use crate::model::traffic::Traffic;
 use crate::trigger::Trigger;
 
@@ -69,7 +69,7 @@ impl Brain {
             Trigger::CopySupport(support) => copies::set_support(env, support),
 
             // Measurements.
-            Trigger::Tried { ability, result } => resources::record_trial(env, ability, result),
+            Trigger::Tried { ability, result } => self.agent.tried(env, ability, result),
             Trigger::Measured { load_millis, images, disk_full } => {
                 self.agent.measured(env, load_millis, images, disk_full)
             }

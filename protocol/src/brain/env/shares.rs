@@ -13,6 +13,7 @@ use crate::brain::context::Context;
 use crate::brain::state::{Applied, State};
 use crate::ledger::index::{LedgerIndex, Pending, Queued};
 use crate::membership::{self, Membership};
+use crate::model::fitness::Ability;
 use crate::model::namespace::quota_amounts;
 use crate::model::{Executor, Machine, Resources};
 use crate::placement::shares::Shares;
@@ -21,7 +22,8 @@ use crate::placement::shares::Shares;
 #[derive(Debug, Default)]
 pub(super) struct Accounts {
     shares: Shares,
-    machines: BTreeMap<PeerId, Arc<Machine>>,
+    /// Each machine, with whether it can run containers.
+    machines: BTreeMap<PeerId, (Arc<Machine>, bool)>,
     /// The membership epoch that `machines` reflects. `None` after a machine record has changed.
     epoch: Option<u64>,
     /// Whether the accounts reflect the volumes and the images.
@@ -29,10 +31,11 @@ pub(super) struct Accounts {
 }
 
 impl Accounts {
-    fn of(index: &LedgerIndex, members: &Membership) -> Self {
+    fn of(state: &State, members: &Membership) -> Self {
+        let index = state.index();
         let mut accounts = Self::default();
         index.namespaces.iter().for_each(|one| accounts.shares.set_quota(&one.name, one.quota.clone()));
-        accounts.follow_machines(index, members);
+        accounts.follow_machines(state, members);
         accounts.follow_stored(index);
         accounts
     }
@@ -45,20 +48,24 @@ impl Accounts {
         }
     }
 
-    fn follow_machines(&mut self, index: &LedgerIndex, members: &Membership) {
+    fn follow_machines(&mut self, state: &State, members: &Membership) {
+        let index = state.index();
         if self.epoch.replace(members.epoch()) == Some(members.epoch()) {
             return;
         }
         for (peer, machine) in index.machines.iter() {
             let now = Some(machine).filter(|_| members.state(peer) <= membership::State::Suspect);
-            if self.machines.get(peer).map(Arc::as_ptr) == now.map(Arc::as_ptr) {
+            let now = now.map(|machine| (machine.clone(), state.lack(peer, Ability::Containers).is_none()));
+            let identity = |(machine, is_fit): &(Arc<Machine>, bool)| (Arc::as_ptr(machine), *is_fit);
+            if self.machines.get(peer).map(identity) == now.as_ref().map(identity) {
                 continue;
             }
-            let before = match now {
-                Some(machine) => self.machines.insert(*peer, machine.clone()),
+            let before = match &now {
+                Some(entry) => self.machines.insert(*peer, entry.clone()),
                 None => self.machines.remove(peer),
             };
-            let [old, new] = [before.as_ref(), now].map(|one| one.map(|machine| usable(machine)).unwrap_or_default());
+            let [old, new] = [&before, &now]
+                .map(|entry| entry.as_ref().map(|(machine, is_fit)| usable(machine, *is_fit)).unwrap_or_default());
             self.shares.update_capacity(old, new);
             if before.is_some() != now.is_some() {
                 for claim in index.claims_of(peer).map(|claim| Some(&**claim)) {
@@ -74,7 +81,7 @@ impl Accounts {
             self.shares.update(change.before.as_deref(), change.after.as_deref());
         }
         match applied {
-            Applied::Machine { .. } => self.recount_machines(),
+            Applied::Machine { .. } | Applied::Fitness => self.recount_machines(),
             Applied::Volume { .. } | Applied::VolumeSize { .. } | Applied::Image { .. } | Applied::Departure { .. } => {
                 self.has_stored = false;
             }
@@ -98,8 +105,8 @@ impl Accounts {
 }
 
 /// The capacity that a machine contributes to the cluster.
-fn usable(machine: &Machine) -> Resources {
-    match machine.draining || matches!(machine.executor, Executor::None(_)) {
+fn usable(machine: &Machine, is_fit: bool) -> Resources {
+    match !is_fit || machine.draining || matches!(machine.executor, Executor::None(_)) {
         true => Resources::default(),
         false => quota_amounts(&machine.capacity),
     }
@@ -113,7 +120,7 @@ impl Env {
 
     /// The accounts, computed on demand if none are kept.
     pub(crate) fn current_shares(&self) -> Cow<'_, Shares> {
-        let computed = || Cow::Owned(Accounts::of(self.state.index(), self.peers.members()).shares);
+        let computed = || Cow::Owned(Accounts::of(&self.state, self.peers.members()).shares);
         self.shares().map_or_else(computed, Cow::Borrowed)
     }
 
@@ -121,11 +128,11 @@ impl Env {
         let (index, members) = (self.state.index(), self.peers.members());
         match &mut self.accounts {
             Some(accounts) => {
-                accounts.follow_machines(index, members);
+                accounts.follow_machines(&self.state, members);
                 accounts.follow_stored(index);
             }
             None if index.namespaces.is_single() => {}
-            None => self.accounts = Some(Accounts::of(index, members)),
+            None => self.accounts = Some(Accounts::of(&self.state, members)),
         }
     }
 

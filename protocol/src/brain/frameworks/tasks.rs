@@ -16,6 +16,7 @@ use crate::brain::steward::Steward;
 use crate::framework::{Cause, Op, Placement, Submission, Task, TaskState, Update};
 use crate::ledger::index::Slots;
 use crate::membership::Loss;
+use crate::model::fitness::was_given_up;
 use crate::model::{Claim, ClaimState};
 use crate::wire::StopReason;
 use crate::wire::framework::Body;
@@ -55,6 +56,8 @@ fn report_of(claim: &Claim, is_killed: bool) -> Option<(TaskState, Option<Cause>
     let stop = || match StopReason::of_claim(claim) {
         Some(StopReason::Preempted | StopReason::Draining) if !is_killed => Cause::Preempted,
         Some(StopReason::Duplicate) if !is_killed => Cause::MachineLost,
+        // The task is not at fault, so its framework may submit it again.
+        _ if was_given_up(claim) && !is_killed => Cause::MachineLost,
         _ => Cause::Killed,
     };
     let (state, cause) = match claim.state {

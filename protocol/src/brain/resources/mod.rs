@@ -9,7 +9,6 @@
 //! - `cluster_backups`: records the scheduled backup of the cluster, and the recoveries of volumes.
 //! - `certificates`: records the ACME setting, and this machine's orders.
 //! - `settings`: records the settings of the features outside the brain, and this machine's reports.
-//! - `fitness`: publishes the abilities that this machine lacks.
 //! - `floating`: records floating addresses, and this machine's reports about them.
 //! - `listeners`: publishes the addresses and ports of this machine.
 //! - `machine_pools`: records the definitions of pools, and the reports of their controller.
@@ -23,7 +22,6 @@ mod awaited;
 mod backups;
 mod certificates;
 mod cluster_backups;
-mod fitness;
 mod floating;
 mod listeners;
 mod machine_pools;
@@ -43,7 +41,6 @@ pub(super) use backups::note_backup;
 pub(super) use certificates::change_certificates;
 pub(crate) use certificates::planner;
 pub(super) use cluster_backups::change_backups;
-pub(super) use fitness::record_trial;
 pub(super) use floating::change_floating;
 pub(super) use listeners::set_listeners;
 pub(super) use machine_pools::change_pool;

@@ -2,6 +2,7 @@
 
 use super::architecture::unmet_architecture;
 use super::copies::{CopyGroup, unfit_for_copies};
+use super::fitness::lack_for;
 use super::policy::{forbidden_by_policy, unfit_for_namespace};
 use crate::base::ids::{AppId, PeerId};
 use crate::brain::env::Env;
@@ -31,6 +32,26 @@ pub(crate) fn passed_over(
 
 /// Like [`passed_over`], for a machine that is assumed to be alive.
 pub(crate) fn unfit(
+    env: &Env,
+    app: &AppId,
+    peer: &PeerId,
+    machine: &Machine,
+    service: &ServiceSpec,
+    has: u32,
+) -> Option<FilterReason> {
+    let excluded = excluded(env, app, peer, machine, service, has);
+
+    // Callers overlook a drain or the place of a volume, which can change. Neither may hide a lack.
+    let may_hide =
+        matches!(excluded, None | Some(FilterReason::Unfit(DeclineReason::Draining | DeclineReason::Volume { .. })));
+    if may_hide && let Some(lack) = lack_for(env, app, peer, service) {
+        return Some(FilterReason::Unfit(lack.decline()));
+    }
+    excluded
+}
+
+/// Like [`unfit`], for a machine that is assumed to have every ability.
+pub(super) fn excluded(
     env: &Env,
     app: &AppId,
     peer: &PeerId,

@@ -2,6 +2,7 @@
 //!
 //! - `filter`: why a machine cannot take a task.
 //! - `architecture`, `policy`: the parts of that filter for CPU architectures and for the policies of namespaces.
+//! - `fitness`: the abilities that a task needs of its machine.
 //! - `copies`: the machines that can store, take over and serve a block volume.
 //! - `switches`: whether the tasks of a block volume can all leave their machine.
 //! - `disk`: the disk quota that keeps a task or its volumes from being placed.
@@ -22,6 +23,7 @@ mod copies;
 mod disk;
 pub(super) mod file_servers;
 mod filter;
+mod fitness;
 pub(crate) mod holds;
 mod images;
 mod policy;
@@ -41,6 +43,8 @@ pub(super) use disk::{VolumeSizes, has_volume_quota, overuse_hold, volume_growth
 pub(crate) use disk::{disk_excess, disk_hold, disk_used, drill_disk_used, has_sizes, is_drill_volume, volume_hold};
 pub(super) use filter::{home_app, ignores_drain, running_on, unfit_for_shared_network};
 pub(crate) use filter::{passed_over, unfit};
+pub(super) use fitness::decline_for_lack;
+pub(crate) use fitness::{Lack, Needs};
 pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable, stranded_image};
 pub(super) use policy::{limits_of, unfit_for_namespace};
 pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption};

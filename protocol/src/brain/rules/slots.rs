@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::filter::passed_over;
+use super::filter::{excluded, passed_over};
 use super::terms::revision_of;
 use crate::base::ids::{AppId, PeerId, TaskId};
 use crate::brain::env::Env;
@@ -12,6 +12,7 @@ use crate::market::reasons::FilterReason;
 use crate::membership::State;
 use crate::model::{Mode, ServiceSpec};
 use crate::steward::{global, graph};
+use crate::wire::market::DeclineReason;
 
 pub(in crate::brain) static NO_SLOTS: Slots = Slots::new();
 
@@ -57,16 +58,25 @@ pub(in crate::brain) fn machine_slots(
         // The service is stopped but still defined.
         return BTreeMap::new();
     }
+    let claims = env.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
+    let has_task = |peer: PeerId| {
+        let mut outcomes = env.state.documents().get(app).into_iter().flat_map(|document| document.outcomes_of(name));
+        claims.values().flatten().any(|entry| entry.owner == peer && !entry.claim.state.has_ended())
+            || outcomes.any(|outcome| outcome.machine == Some(peer))
+    };
     let fit = |peer: PeerId| {
         let machine = env.state.index().machines.get(&peer)?;
         let fits = match passed_over(env, app, &peer, machine, service, 0) {
             // The machine is briefly unavailable, and its task stays there.
             None | Some(FilterReason::Suspect | FilterReason::Restarting) => true,
+            // A machine that has lost an ability keeps the task that it has.
+            Some(FilterReason::Unfit(DeclineReason::NoExecutor(_))) => {
+                excluded(env, app, &peer, machine, service, 0).is_none() && has_task(peer)
+            }
             Some(_) => false,
         };
         fits.then_some((peer, machine.name.as_str()))
     };
-    let claims = env.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
     let outcome = |slot: &str| env.state.documents().get(app)?.outcome(name, slot);
     // A finished slot also belongs to its machine. Another machine with the same name still has to run its own.
     let runs = |peer: &PeerId, slot: &str| {

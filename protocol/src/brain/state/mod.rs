@@ -13,6 +13,7 @@
 //! - `documents`: changes the documents, and limits the memory that they take.
 //! - `evictions`: applies the records that remove finished single runs.
 //! - `settings`: applies the records of settings and reports.
+//! - `fitness`: applies the records of the abilities that machines lack.
 //! - `floating`: applies the records of floating addresses.
 //! - `frameworks`: applies the journals of frameworks and the bundles of their claims.
 //! - `invitations`: applies the records about invitations, and derives which admissions are void.

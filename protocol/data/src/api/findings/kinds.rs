@@ -88,6 +88,7 @@ kinds! {
         "set `deploy.update_config.failure_action: rollback`; `rialto check --patch` writes it";
     NO_NOTIFICATION = "no_notification", Warning, None, "add a target with `rialto notify create ops --webhook URL`";
     NO_HEARTBEAT = "no_heartbeat", Warning, None, "run `rialto notify create pulse --cluster --heartbeat URL`";
+    MACHINE_UNFIT = "machine_unfit", Serious, Some(25), "run `rialto doctor` on the machine";
 }
 
 /// The kinds that `x-rialto.accept` takes. A present failure cannot be accepted.
