@@ -133,7 +133,7 @@ impl Launcher<'_> {
         let outputs = Outputs::new(self.dir, plan, reads);
         let outputs = outputs.map_err(|error| of_machine(format!("cannot create the task's log: {error}")))?;
         self.gate.pass()?;
-        let lease = lease_of(self.dir, plan).map_err(of_machine)?;
+        let lease = lease_of(self.dir, plan).map_err(if_shortage)?;
         let (init, pidfd) = self.begin(&mut created, plan, is_task)?;
         Ok(Task { init, pidfd, outputs, attached, lease, held: mounts.held, console })
     }
