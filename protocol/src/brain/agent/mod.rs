@@ -16,6 +16,7 @@
 //! - `disk`: kills the tasks that write beyond the disk limit of their namespace.
 //! - `prepare`: gets ready for a replacement before the steward stops the old task.
 //! - `tasks`: applies the executor's reports, and recovers tasks after a restart.
+//! - `failed_starts`: gives back the tasks that this machine could not start.
 //! - `finished`: keeps finished claims, and drops them in time.
 //! - `orphans`: stops the tasks of apps whose deploy was lost.
 //! - `bundles`: stores the claims of frameworks, many in one record.
@@ -44,6 +45,7 @@
 //! - `peaks`: reports the peak use of services to their stewards.
 //! - `oom_kills`: reports the processes of running tasks that the kernel has killed.
 //! - `spare`: estimates the spare capacity, and evicts spare tasks.
+//! - `fitness`: publishes the abilities that this machine lacks, and gives up the claims that need them.
 //! - `machine`: follows this machine's description and measurements.
 
 mod budget;
@@ -53,8 +55,10 @@ mod container;
 mod conversions;
 mod cpu;
 mod disk;
+mod failed_starts;
 mod file_servers;
 mod finished;
+mod fitness;
 mod frameworks;
 mod gangs;
 mod global;

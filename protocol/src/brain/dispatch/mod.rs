@@ -69,6 +69,7 @@ impl Brain {
             Trigger::CopySupport(support) => copies::set_support(env, support),
 
             // Measurements.
+            Trigger::Tried { ability, result } => self.agent.tried(env, ability, result),
             Trigger::Measured { load_millis, images, disk_full } => {
                 self.agent.measured(env, load_millis, images, disk_full)
             }
