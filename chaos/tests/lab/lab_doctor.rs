@@ -14,7 +14,7 @@ services:
   web: {image: host, command: [busybox, httpd, -f, -p, '8080'], ports: ['18000:8080'], stop_grace_period: 0s}
 ";
 
-fn shell(machine: &Machine, command: &str) -> String {
+pub fn shell(machine: &Machine, command: &str) -> String {
     run_within(machine.inside("sh").args(["-ec", command]), 4 * TIMEOUT).unwrap().ok().unwrap().stdout
 }
 
@@ -26,7 +26,7 @@ fn doctor(machine: &Machine, flags: &[&str]) -> Output {
 
 /// Repeats `doctor` until it has each of these checks, given as a result, a name and a part of the text. It must exit
 /// with 1 exactly if one of them is a failure.
-fn wait_for(machine: &Machine, expected: &[(&str, &str, &str)]) -> Vec<ProbeCheck> {
+pub fn wait_for(machine: &Machine, expected: &[(&str, &str, &str)]) -> Vec<ProbeCheck> {
     let probe = || {
         let output = doctor(machine, &["-o", "json"]);
         let checks: Vec<ProbeCheck> = serde_json::from_str(&output.stdout).map_err(|_| format!("{output:?}"))?;

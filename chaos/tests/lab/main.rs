@@ -53,6 +53,7 @@ mod lab_failover;
 mod lab_fallback;
 mod lab_faults;
 mod lab_firewall;
+mod lab_fitness;
 mod lab_floating;
 mod lab_forecast;
 mod lab_foresee;

@@ -206,11 +206,20 @@ pub struct Setup {
     enabled: Enabled,
     certificates: Option<certificates::CurrentCertificates>,
     proxy: Option<Proxy>,
+    has_tried: Option<tokio::sync::watch::Receiver<bool>>,
 }
 
 impl From<State> for Setup {
     fn from(state: State) -> Self {
-        Self { state, token_key: None, snapshots: None, enabled: Enabled::default(), certificates: None, proxy: None }
+        Self {
+            state,
+            token_key: None,
+            snapshots: None,
+            enabled: Enabled::default(),
+            certificates: None,
+            proxy: None,
+            has_tried: None,
+        }
     }
 }
 
@@ -224,6 +233,12 @@ impl Setup {
     #[doc(hidden)]
     pub fn with_snapshots(self, snapshots: Option<Snapshots>) -> Self {
         Self { snapshots, ..self }
+    }
+
+    /// Lets `doctor` tell whether this machine has tried a container. `None` if it runs none.
+    #[doc(hidden)]
+    pub fn with_trials(self, has_tried: Option<tokio::sync::watch::Receiver<bool>>) -> Self {
+        Self { has_tried, ..self }
     }
 
     /// Lets the API report the traffic of this machine's proxy.
@@ -264,6 +279,8 @@ struct Api {
     /// `None` if this machine runs no containers.
     snapshots: Option<Snapshots>,
     proxy: Option<Proxy>,
+    /// Whether this machine has tried a container. `None` if it runs none.
+    has_tried: Option<tokio::sync::watch::Receiver<bool>>,
     watches: Watches,
     result_watches: apps::results::ResultWatches,
     listings: confined_runs::Listings,
@@ -364,7 +381,7 @@ pub fn router(state: State) -> Router {
 
 /// Like [`router`], with the dependencies that [`State`] lacks.
 pub fn router_with(setup: Setup) -> Router {
-    let Setup { state, token_key, snapshots, enabled, certificates, proxy } = setup;
+    let Setup { state, token_key, snapshots, enabled, certificates, proxy, has_tried } = setup;
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
     let audit = audit::Audit::new(state.me, state.machine.clone(), enabled.operations.then_some(&state.here.data));
@@ -399,6 +416,7 @@ pub fn router_with(setup: Setup) -> Router {
         certificates,
         snapshots,
         proxy,
+        has_tried,
         watches,
         result_watches: Default::default(),
         listings: Default::default(),

@@ -37,6 +37,7 @@
 //! | Path | Content |
 //! |---|---|
 //! | `tasks/CLAIM/` | The plan, state, log and control socket of one task |
+//! | `tasks/trial-ID/` | The files of a test container, while it runs |
 //! | `volumes/ID/` | The anonymous volumes of one replica |
 //! | `images/` | The image store |
 //! | `etc/` | The copy of the host's `/etc` for tasks of the image `host` |

@@ -439,6 +439,12 @@ impl Images {
         atomic_file::replace(place, &incoming.path().join("file"), bytes, Durability::OldOrNew)
     }
 
+    /// The directory of temporary files, which is on the file system of the layers and is emptied at each start.
+    #[doc(hidden)]
+    pub fn temporary_files(&self) -> PathBuf {
+        self.path("incoming")
+    }
+
     /// Creates a temporary directory in `incoming/`.
     fn incoming(&self) -> io::Result<Incoming> {
         let path = self.path("incoming").join(uuid::Uuid::now_v7().simple().to_string());

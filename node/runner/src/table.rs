@@ -117,4 +117,5 @@ workers! {
     // The releases pin the numbers of the rows above, so later workers follow here.
     Drains "drains" "records the result of this machine's drain",
     Restores "restores" "takes this machine's steps in the restores of whole apps",
+    Trials "trials" "tries which containers this machine can run",
 }

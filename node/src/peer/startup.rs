@@ -127,7 +127,9 @@ impl Peer {
         let stop = CancellationToken::new();
         let ended = driver.start_with(brain, restored, store, ports, stop.clone());
 
-        let listen = mesh.listening().first().copied().unwrap_or(config.listen);
+        // The mesh knows the port that it got. It lists each address of the machine in place of a wildcard.
+        let port = mesh.listening().first().unwrap_or(&config.listen).port();
+        let listen = SocketAddr::new(config.listen.ip(), port);
         let describe =
             Arc::new(Describe::new(&config, listen.port(), described.clone(), network.as_ref().map(Network::range)));
         let sources = network.as_ref().map(Network::sources).unwrap_or_default();
@@ -158,6 +160,7 @@ impl Peer {
 
         // The brain must get the machine's description before any other input.
         components.introduce_machine(place).await;
+        let mut trial = sessions.clone().map(|sessions| services::trials::start(&cx, sessions));
 
         // The proxy and the task network.
         let mut bound = listeners.ports();
@@ -174,7 +177,7 @@ impl Peer {
             let _ = services::volume_scan::start(&cx, sessions).await;
         }
         let _ = copy_service.report_to(&cx).await;
-        executor::forward_reports(&cx, reports, logs.clone(), sessions.clone());
+        executor::forward_reports(&cx, reports, logs.clone(), sessions.clone(), trial.clone());
 
         let locks = components.start_lock_replica(&data_dir, &copy_service);
         leases.start(&cx, leases_wanted, locks.clone(), deadlines);
@@ -189,6 +192,7 @@ impl Peer {
                 .signing_tokens(token_key)
                 .with_proxy(proxy.clone())
                 .with_snapshots(snapshots)
+                .with_trials(trial.as_ref().map(|trial| trial.has_result.clone()))
                 .controlling_pools()
                 .running_operations(listeners.certificates())
                 .backing_up_cluster(),
@@ -200,6 +204,9 @@ impl Peer {
         let dispatch = Dispatch { mesh_events, brain: from_mesh, router: router.clone(), locks: locks.clone() };
         adapters::network::start(&cx, &mesh, dispatch);
         components.open_etcd_api(locks, &mut listeners);
+        if let Some(trial) = &mut trial {
+            trial.reported_or_late().await;
+        }
         let serving = listeners.open(&cx, &router);
         if let Some(sockets) = workload_sockets {
             serving.spawn(api::serve_workloads(router.clone(), sockets, cx.closing.clone()));

@@ -16,6 +16,13 @@ use super::dir::Exit;
 /// closes.
 pub const CHECK_FLAG: &str = "--check";
 
+/// The argument before the directory that makes `rialtod shim` run a test container.
+#[doc(hidden)]
+pub const TRIAL_FLAG: &str = "--trial";
+/// Begins the name that a test container has in place of a claim ID.
+#[doc(hidden)]
+pub const TRIAL_PREFIX: &str = "trial-";
+
 /// How long the shim and the daemon wait after a task's end before they tear down its cgroups, namespaces and
 /// link. That work occupies the kernel for milliseconds, and would delay the report of the exit.
 pub const TEARDOWN_DELAY: Duration = Duration::from_millis(5);

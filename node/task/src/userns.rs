@@ -70,7 +70,8 @@ pub struct Remap {
 
 /// The range of a task that needs a user namespace on a machine without the setting. It lies above the ranges that
 /// `useradd` and systemd give out.
-const DEFAULT: Remap = Remap { first: 0x7000_0000, count: 1 << 27 };
+#[doc(hidden)]
+pub const DEFAULT: Remap = Remap { first: 0x7000_0000, count: 1 << 27 };
 
 /// The mapping of a task on a machine with this setting.
 pub fn of_task(setting: Option<Remap>, container: &Container) -> Option<Remap> {
@@ -237,7 +238,7 @@ pub fn staging_dir(plan: &Plan, dir: &Path) -> io::Result<PathBuf> {
     let found = STAGING_DIRS.iter().find(serves).map(PathBuf::from);
     found.ok_or_else(|| {
         io::Error::other(format!(
-            "none of {} is usable as the container's staging mount point",
+            "none of {} is usable as the container's staging mount point; create one that all users may enter",
             STAGING_DIRS.join(", ")
         ))
     })

@@ -10,4 +10,10 @@ impl View<'_> {
         let lacks = self.brain.index().lacks.get(peer).into_iter().flatten();
         lacks.map(|(ability, reason)| (*ability, reason.clone())).collect()
     }
+
+    /// Why a machine cannot store copies of block volumes, if it cannot.
+    #[doc(hidden)]
+    pub fn lacks_block_volumes(&self, peer: &PeerId) -> Option<String> {
+        self.brain.state().lacks_copy_support(peer).map(str::to_owned)
+    }
 }

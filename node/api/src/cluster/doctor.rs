@@ -13,6 +13,7 @@ use rialto_node_dns as dns;
 use rialto_protocol::api::{Check, Doctor, Envelope};
 use rialto_protocol::view::SubnetUsage;
 
+use super::fitness::Fitness;
 use crate::http::error::Problem;
 use crate::{Api, Shared};
 
@@ -49,13 +50,14 @@ pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
     });
     let (wall, row, down, usage) = seen.await.ok_or_else(Problem::going_down)?;
     checks.push(clock(wall));
-    checks.push(match row {
+    match row {
         Some(row) if row.state == "no-executor" => {
-            check("executor", Finding::Failed, row.reason.unwrap_or_else(|| "this machine cannot run tasks".into()))
+            let reason = row.reason.unwrap_or_else(|| "this machine cannot run tasks".into());
+            checks.push(check("executor", Finding::Failed, reason));
         }
-        Some(row) => check("executor", Finding::Ok, format!("this machine is {} and can run tasks", row.state)),
-        None => check("executor", Finding::Warning, "this machine is not in the ledger yet"),
-    });
+        Some(row) => checks.extend(fitness(&api, row.state).await?.checks()),
+        None => checks.push(check("executor", Finding::Warning, "this machine is not in the ledger yet")),
+    }
     checks.push(match &down[..] {
         [] => check("peers", Finding::Ok, format!("listening on {listen}; no machine is down")),
         names => check(
@@ -83,6 +85,14 @@ pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
         checks.push(check("warning", Finding::Warning, warning));
     }
     api.answer_with(Doctor { checks }).await
+}
+
+async fn fitness(api: &Shared, state: String) -> Result<Fitness, Problem> {
+    // The brain has the results before this flag is set.
+    let has_tried = api.has_tried.as_ref().map(|has_tried| *has_tried.borrow());
+    let me = api.me;
+    let (lacks, lacks_copies) = api.read(move |view| (view.lacks(&me), view.lacks_block_volumes(&me))).await?;
+    Ok(Fitness { state, has_tried, lacks, lacks_copies })
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,8 +1,8 @@
 //! Endpoints for the cluster and for this peer.
 //!
 //! `machines` serves status and membership changes, and `rebalance` moves tasks between machines.
-//! `events` and `doctor` report on this peer, and `disk` checks its disks. `backup` writes backups,
-//! and `scheduled_backups` stores them at a target.
+//! `events` and `doctor` report on this peer, `fitness` on what it can run, and `disk` checks its disks.
+//! `backup` writes backups, and `scheduled_backups` stores them at a target.
 //! `hardware` confirms a machine's new hardware, and `invitations` manages join tokens.
 //! `tls` serves the root certificate, and `labels` changes a machine's labels. `probe` tests the task network.
 //! `addresses` manages the floating addresses, and `paths` describes the paths to other machines.
@@ -14,6 +14,7 @@ mod backup_files;
 pub(super) mod disk;
 pub mod doctor;
 pub mod events;
+mod fitness;
 pub(crate) mod hardware;
 pub mod invitations;
 pub mod labels;

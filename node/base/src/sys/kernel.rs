@@ -30,7 +30,7 @@ fn describe(release: &str, exists: impl Fn(libc::c_long) -> bool) -> Result<Stri
         return Ok(format!("Linux {release} has the required system calls"));
     }
     Err(format!(
-        "Linux {release} lacks {}, so tasks may fail; upgrade to Linux {VERSION_MIN} or later",
+        "Linux {release} lacks {}, which containers need; upgrade to Linux {VERSION_MIN} or later",
         missing.join(", ")
     ))
 }
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn a_missing_call_is_named_with_the_minimum_version() {
-        let message = "Linux 5.10.0 lacks mount_setattr, so tasks may fail; upgrade to Linux 5.12 or later";
+        let message = "Linux 5.10.0 lacks mount_setattr, which containers need; upgrade to Linux 5.12 or later";
         assert_eq!(describe("5.10.0", |call| call != libc::SYS_mount_setattr), Err(message.into()));
         assert!(describe("4.18.0", |_| true).is_ok(), "backports count");
     }

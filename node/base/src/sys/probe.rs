@@ -34,9 +34,6 @@ pub fn probe() -> Result<(), String> {
         let writable = nix::unistd::access(at, nix::unistd::AccessFlags::W_OK);
         writable.map_err(|errno| format!("cannot write to {}: {}", at.display(), errno.desc()))?;
     }
-    if !has_overlayfs() {
-        tracing::warn!("this kernel does not support overlayfs; only the image `host` can run on this machine");
-    }
     Ok(())
 }
 
@@ -53,7 +50,8 @@ pub fn how_to_enable(controller: &str) -> String {
 }
 
 /// Checks for overlayfs with `fsopen`, which also loads the kernel module if necessary.
-fn has_overlayfs() -> bool {
+#[doc(hidden)]
+pub fn has_overlayfs() -> bool {
     /// From `linux/mount.h`.
     const FSOPEN_CLOEXEC: libc::c_uint = 1;
     // SAFETY: the name is a C string, and the call keeps no reference to it.

@@ -22,6 +22,7 @@
 //! | `docker_socket` | The socket of the read-only Docker API |
 //! | `etc`, `name_files` | The files that tasks see in `/etc` |
 //! | `workload` | The API sockets of tasks with a workload identity |
+//! | `trials` | Test containers, which show what this machine can run |
 //! | `null` | An executor that runs nothing |
 
 mod adopt;
@@ -53,6 +54,7 @@ mod socket_table;
 pub(super) mod stats;
 mod supervisor;
 mod task_table;
+mod trials;
 pub(super) mod workload;
 mod written_file;
 

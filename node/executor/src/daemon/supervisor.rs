@@ -27,7 +27,7 @@ use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::control::{Request, Response, State, TEARDOWN_DELAY};
 use rialto_node_task::dir::{Exit, Lease as TaskLease, TaskDir, VERSION};
 use rialto_node_task::volumes::VolumeStore;
-use rialto_node_task::{devices, mounts, userns};
+use rialto_node_task::{devices, mounts};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -55,7 +55,7 @@ const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 const BRIEF: Duration = Duration::from_millis(10);
 
 /// The directory of compiled seccomp profiles, relative to the data directory.
-const SECCOMP_CACHE: &str = "executor/seccomp";
+pub(super) const SECCOMP_CACHE: &str = "executor/seccomp";
 
 /// The parent of the task directories, relative to the data directory.
 const TASKS: &str = "executor/tasks";
@@ -87,7 +87,9 @@ pub(super) struct Supervisor {
     pub memory_guard: super::memory_guard::MemoryGuard,
     pub resizes: super::resize::Resizes,
     archiving: archive::Archiving,
-    etc: HostEtc,
+    /// Counts the tasks that have ended without having run.
+    pub failed_starts: watch::Sender<u64>,
+    pub etc: HostEtc,
     shims: ForkClient,
     /// Limits each namespace's concurrent starts. More would only compete for the same CPUs.
     starts: Pool,
@@ -130,11 +132,6 @@ impl Supervisor {
         let etc = HostEtc::at(config.data.join("executor/etc"));
         etc.update(std::time::Instant::now());
         let volumes = VolumeStore::open(&config.data)?;
-        if let Some(remap) = config.remap {
-            let hint = "remove --userns-remap to run tasks with the host's UIDs and GIDs";
-            let explain = |error| io::Error::other(format!("--userns-remap: {error} ({hint})"));
-            userns::probe(remap, &config.data).map_err(explain)?;
-        }
         let hierarchies = Arc::new(Hierarchies::find()?);
         let (counting, parents) = (hierarchies.clone(), config.prefix.clone());
         Handle::current().spawn_blocking(move || counting.count_disks(&parents));
@@ -151,6 +148,7 @@ impl Supervisor {
             memory_guard: Default::default(),
             resizes: Default::default(),
             archiving: Default::default(),
+            failed_starts: watch::Sender::new(0),
             shims: ForkClient::new(config.shim.clone(), &config.data.join(TASKS), quit.clone()),
             config,
             images,
@@ -191,7 +189,7 @@ impl Supervisor {
         pool.take(&spec.task.app.namespace).await
     }
 
-    fn bench(&self) -> PathBuf {
+    pub fn bench(&self) -> PathBuf {
         self.config.data.join("executor/bench")
     }
 
@@ -509,6 +507,9 @@ impl Supervisor {
     }
 
     pub async fn end(self: &Arc<Self>, claim: ClaimId, exit: &Exit, stop_requests: &watch::Receiver<StopRequest>) {
+        if exit.exit_code.is_none() {
+            self.failed_starts.send_modify(|count| *count += 1);
+        }
         self.report_change(claim, Phase::Ended, exit.report()).await;
         self.config.deadlines.forget(&claim);
         if let Some(network) = self.config.network.clone() {

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use nix::libc;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use rialto_node_task::control::TRIAL_PREFIX;
 use rialto_node_task::dir::{Image, Plan, TaskDir};
 use rialto_node_task::host_image::{PROGRAMS, is_shown};
 use rialto_node_task::mounts::detached;
@@ -147,8 +148,10 @@ fn overlay(dir: &TaskDir, root: &Path, store: &Path, layers: &[String], plan: &P
     }
     to_root(plan.remap, &upper)?;
     let (upper, work) = (File::open(upper)?, File::open(work)?);
+    // Unmounting syncs the whole file system of the upper layer. A peer's start must not wait for that.
+    let volatile = if plan.claim.starts_with(TRIAL_PREFIX) { ",volatile" } else { "" };
     let options = format!(
-        "lowerdir={},upperdir=/proc/self/fd/{},workdir=/proc/self/fd/{}",
+        "lowerdir={},upperdir=/proc/self/fd/{},workdir=/proc/self/fd/{}{volatile}",
         layers.join(":"),
         upper.as_raw_fd(),
         work.as_raw_fd()

@@ -18,6 +18,7 @@
 //! | `freeze` | Pauses the task for a snapshot |
 //! | `lease` | Stops the task when its lease expires |
 //! | `unsent` | Waits for the last TCP data of a task that has exited |
+//! | `trial` | Runs a test container instead of a task |
 
 mod attach;
 mod control_server;
@@ -29,6 +30,7 @@ mod lease;
 mod output;
 mod pre_start;
 mod short_table;
+mod trial;
 mod unsent;
 
 use std::ffi::OsString;
@@ -44,7 +46,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, setsid};
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::{Pidfd, Process, boot_id, wall_ms};
-use rialto_node_task::control::{State, TEARDOWN_DELAY};
+use rialto_node_task::control::{State, TEARDOWN_DELAY, TRIAL_FLAG};
 use rialto_node_task::dir::{Exit, Image, Layers, Plan, ShimInfo, TaskDir, VERSION};
 use rialto_node_task::start_gate::Gate;
 use rialto_node_task::{eviction, mounts, passwd, userns};
@@ -59,15 +61,17 @@ use short_table::ShortTable;
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Runs a shim and exits. `args` are the arguments after `shim`: the task's directory, or the placeholder
-/// that selects the fork server.
+/// that selects the fork server. A flag before the directory selects a trial.
 ///
 /// Call it before the process starts a second thread.
 pub fn shim_main(mut args: impl Iterator<Item = OsString>) -> ! {
-    let Some(dir) = args.next() else {
+    let first = args.next();
+    let is_trial = first.as_ref().is_some_and(|first| first == TRIAL_FLAG);
+    let Some(dir) = (if is_trial { args.next() } else { first }) else {
         eprintln!("rialtod shim is an internal command that the daemon starts with a task directory");
         exit(2);
     };
-    match run_role(dir.into()) {
+    match run_role(dir.into(), is_trial) {
         Ok(()) => exit(0),
         Err(error) => {
             eprintln!("{error}");
@@ -76,9 +80,12 @@ pub fn shim_main(mut args: impl Iterator<Item = OsString>) -> ! {
     }
 }
 
-fn run_role(dir: PathBuf) -> io::Result<()> {
+fn run_role(dir: PathBuf, is_trial: bool) -> io::Result<()> {
     // SAFETY: nothing in this process has opened a descriptor above 2 yet.
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
+    if is_trial {
+        return trial::run(&TaskDir::at(dir));
+    }
     if !fork_server::is_selected(&dir) {
         return run(&TaskDir::at(dir), Gate::Decided(Ok(())), None);
     }
@@ -109,8 +116,7 @@ fn run(dir: &TaskDir, gate: Gate, table: Option<ShortTable>) -> io::Result<()> {
     }
 
     // Record which process the shim is before the task starts, so that a later daemon can adopt it.
-    let me = Process::of(std::process::id() as i32).ok_or_else(|| io::Error::other("/proc is not mounted"))?;
-    let shim_info = ShimInfo { version: VERSION, boot_id: boot_id()?, shim: me, init: None, started_at: None };
+    let shim_info = describe_shim()?;
     dir.write_shim_info(&shim_info)?;
     dir.reserve_exit()?;
 
@@ -169,6 +175,12 @@ fn run(dir: &TaskDir, gate: Gate, table: Option<ShortTable>) -> io::Result<()> {
     // The mounts do not get in the way: they are elsewhere and disappear with this process.
     dir.clear();
     synced
+}
+
+/// Identifies this process, before it has a container.
+fn describe_shim() -> io::Result<ShimInfo> {
+    let me = Process::of(std::process::id() as i32).ok_or_else(|| io::Error::other("/proc is not mounted"))?;
+    Ok(ShimInfo { version: VERSION, boot_id: boot_id()?, shim: me, init: None, started_at: None })
 }
 
 /// Takes the control socket from descriptor 0 and puts `/dev/null` in its place.

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rialto_node_base::sys::delegation::parent_cgroup;
-use rialto_node_base::sys::kernel::check_kernel;
 use rialto_node_base::sys::probe::probe;
 use rialto_node_driver::ports::TaskPort;
 use rialto_node_executor as executor;
@@ -27,6 +26,7 @@ use crate::config::{Config, ExecutorKind};
 use crate::peer::adapters::task_port::ExecutorPort;
 use crate::peer::context::Context;
 use crate::peer::services::secrets::SecretManager;
+use crate::peer::services::trials::FirstTrial;
 use crate::peer::warnings::{Warnings, warn};
 
 /// Maximum number of executor reports queued for the brain.
@@ -108,9 +108,6 @@ fn containers(
     deps: ExecutorDeps,
 ) -> Result<(Executor, Option<Network>), String> {
     probe()?;
-    if let Err(message) = check_kernel() {
-        tracing::warn!("{message}");
-    }
     let logins: Arc<dyn Logins> = secrets.clone();
     let settings = Settings {
         registries: config.registries.clone(),
@@ -168,8 +165,9 @@ pub fn forward_reports(
     queue: mpsc::Receiver<ExecutorEvent>,
     logs: Option<LogStore>,
     sessions: Option<Sessions>,
+    trial: Option<FirstTrial>,
 ) {
-    let reports = Reports { queue, unsent: None, logs, sessions };
+    let reports = Reports { queue, unsent: None, logs, sessions, trial };
     cx.lasting().supervise(Name::TaskReports, reports, |cx, reports| Box::pin(carry(cx, reports)));
 }
 
@@ -179,9 +177,11 @@ struct Reports {
     unsent: Option<ExecutorEvent>,
     logs: Option<LogStore>,
     sessions: Option<Sessions>,
+    /// Present if the machine runs containers.
+    trial: Option<FirstTrial>,
 }
 
-async fn carry(cx: &Context, Reports { queue, unsent, logs, sessions }: &mut Reports) -> Result<(), Failure> {
+async fn carry(cx: &Context, Reports { queue, unsent, logs, sessions, trial }: &mut Reports) -> Result<(), Failure> {
     loop {
         succeeded();
         if unsent.is_none() {
@@ -202,6 +202,10 @@ async fn carry(cx: &Context, Reports { queue, unsent, logs, sessions }: &mut Rep
             && logs.as_ref().is_none_or(|logs| logs.is_empty(claim))
         {
             cx.events.send(Event::Silent { claim }).await.or_closed()?;
+        }
+        // The brain bids once it has all tasks, so it must know by then what this machine lacks.
+        if let Some(trial) = trial.as_mut().filter(|_| report == ExecutorEvent::Found) {
+            trial.reported().await;
         }
         let event = match report {
             ExecutorEvent::Task { claim, report } => Event::Task { claim, report },
@@ -262,7 +266,7 @@ mod tests {
         let executor = NoTasks { reason: "it is a test".into(), reports_tx };
         let claims = [1, 2, 3].map(|byte| ClaimId([byte; 16]));
         claims.iter().for_each(|claim| executor.fail(*claim));
-        forward_reports(&cx, reports, None, None);
+        forward_reports(&cx, reports, None, None, None);
         for expected in claims {
             restart(Name::TaskReports).await;
             assert!(matches!(events.try_recv(), Ok(Event::Task { claim, .. }) if claim == expected));

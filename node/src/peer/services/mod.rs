@@ -1,6 +1,7 @@
 //! The workers that run for as long as the peer does. Each has a row in [`rialto_node_runner::Name`].
 //!
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
+//! - `trials` runs test containers, and reports what this machine lacks.
 //! - `usage_monitor` reports the CPU and memory use of tasks, and `disk_monitor` the use under disk limits.
 //! - `traffic` reports the proxy's requests for the services that sleep, autoscale or limit their errors.
 //! - `cache_eviction` deletes the caches of tasks, and `log_retention` their archived logs.
@@ -64,6 +65,7 @@ pub mod superseded_copies;
 pub mod task_network;
 pub mod tls;
 pub mod traffic;
+pub mod trials;
 pub mod tunnel;
 pub mod usage_monitor;
 pub mod volume_moves;

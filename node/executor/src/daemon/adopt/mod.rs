@@ -22,6 +22,7 @@ use rialto_data::model::task::TaskReport;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::{Pidfd, Process, boot_id, wall_ms};
 use rialto_node_base::sys::remove_tree::remove_tree;
+use rialto_node_task::control::TRIAL_PREFIX;
 use rialto_node_task::dir::{Exit, TaskDir, VERSION};
 use rialto_node_task::eviction;
 use tokio::sync::watch;
@@ -33,6 +34,7 @@ use super::messages::ExecutorEvent;
 use super::port_readiness;
 use super::shim_client::ShimClient;
 use super::task_table::{Phase, StopRequest};
+use super::trials;
 use crate::daemon::supervisor::Supervisor;
 
 /// The exit code for SIGKILL. A container that dies with its shim ends with this code.
@@ -56,6 +58,9 @@ pub(super) fn adopt(supervisor: &Arc<Supervisor>) -> io::Result<()> {
         let name = entry.file_name().to_string_lossy().into_owned();
         match ClaimId::from_hex(&name) {
             Some(claim) => found.extend(inspect(supervisor, claim)),
+            None if name.starts_with(TRIAL_PREFIX) => {
+                trials::clear(&TaskDir::at(entry.path()), &supervisor.hierarchies);
+            }
             // The previous run ended while it was removing this entry.
             None => drop(remove_tree(&entry.path())),
         }
