@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 pub const ROOT: &str = "/sys/fs/cgroup";
 /// The controllers that limit tasks and account for their usage. Nested runtimes also require `cpuset`.
 const CONTROLLERS: [&str; 5] = ["cpu", "memory", "pids", "io", "cpuset"];
+/// The cgroup that takes the processes of a container's root cgroup. Docker-in-Docker and k3s use the same name.
+const LEAF: &str = "init";
 
 /// The cgroup hierarchies of this machine.
 pub struct Hierarchies {
@@ -233,11 +235,49 @@ fn enable(v2: &Path, cgroup: &str) -> io::Result<()> {
             continue;
         }
         let file = path.join("cgroup.subtree_control");
-        fs::write(&file, missing.join(" ")).map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot write {} to {}: {error}", missing.join(" "), file.display()))
-        })?;
+        let write = || {
+            fs::write(&file, missing.join(" ")).map_err(|error| {
+                let message = format!("cannot write {} to {}: {error}", missing.join(" "), file.display());
+                io::Error::new(error.kind(), message)
+            })
+        };
+        match write() {
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && path == v2 => {
+                vacate_root(v2)?;
+                write()?;
+            }
+            written => written?,
+        }
     }
     Ok(())
+}
+
+/// Moves the processes of the root cgroup into a leaf, where the limits of the root still apply to them.
+///
+/// Only the machine's true root may have both processes and controllers for its children. The root of a container's
+/// cgroup namespace is an ordinary cgroup, and without an init system nothing else empties it.
+fn vacate_root(v2: &Path) -> io::Result<()> {
+    /// A process may fork before it is moved.
+    const ROUNDS: usize = 10;
+    let leaf = v2.join(LEAF);
+    for _ in 0..ROUNDS {
+        let listed = fs::read_to_string(v2.join("cgroup.procs"))?;
+        if listed.is_empty() {
+            return Ok(());
+        }
+        // The kernel lists a process of an outer PID namespace as 0. It cannot be moved, so leave the others alone too.
+        if listed.lines().any(|pid| pid == "0") {
+            break;
+        }
+        fs::create_dir_all(&leaf)?;
+        for pid in listed.lines() {
+            // The process may have exited. The next round finds one that has stayed.
+            let _ = fs::write(leaf.join("cgroup.procs"), pid);
+        }
+    }
+    let message = "the root of this cgroup namespace has processes that rialtod cannot move, so tasks get no limits; \
+                   move them to a child cgroup, or give rialtod's container a cgroup of its own";
+    Err(io::Error::new(io::ErrorKind::ResourceBusy, message))
 }
 
 fn remove_tree(path: &Path) -> bool {
@@ -281,6 +321,17 @@ mod tests {
         assert_eq!(written("rialto/peer").as_deref(), Some("+cpu +memory +pids"), "it waits for other writers");
         assert!(at("rialto/peer/task").is_dir());
         assert_eq!(written("rialto/peer/task"), None, "processes and controllers for children exclude each other");
+    }
+
+    /// Plain files stand in for the kernel's, so no process ever leaves.
+    #[test]
+    fn the_root_is_vacated_only_if_all_its_processes_are_visible() {
+        for (processes, moved) in [("", None), ("7\n0\n", None), ("7\n", Some("7"))] {
+            let root = tempfile::tempdir().unwrap();
+            fs::write(root.path().join("cgroup.procs"), processes).unwrap();
+            assert_eq!(vacate_root(root.path()).is_ok(), processes.is_empty());
+            assert_eq!(fs::read_to_string(root.path().join("init/cgroup.procs")).ok().as_deref(), moved);
+        }
     }
 
     #[test]
