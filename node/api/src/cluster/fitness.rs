@@ -37,9 +37,7 @@ impl Fitness {
             checks.push(check(ability.key(), Finding::Failed, format!("cannot {}: {reason}", ability.action())));
         }
         if let Some(reason) = lacks_copies.filter(|_| has_tried.is_some()) {
-            let cure =
-                if reason.contains("; ") { "" } else { "; install e2fsprogs and the kernel modules fuse and loop" };
-            checks.push(check("block-volumes", Finding::Failed, format!("cannot store block volumes: {reason}{cure}")));
+            checks.push(check("block-volumes", Finding::Failed, format!("cannot store block volumes: {reason}")));
         }
         checks
     }
