@@ -118,4 +118,5 @@ workers! {
     Drains "drains" "records the result of this machine's drain",
     Restores "restores" "takes this machine's steps in the restores of whole apps",
     NetworkFitness "network-fitness" "tries the task network, and reports what it lacks",
+    Trials "trials" "tries which containers this machine can run",
 }

@@ -92,4 +92,10 @@ impl View<'_> {
         }
         all
     }
+
+    /// Why a machine cannot store copies of block volumes, if it cannot.
+    #[doc(hidden)]
+    pub fn lacks_block_volumes(&self, peer: &PeerId) -> Option<String> {
+        self.brain.state().lacks_copy_support(peer).map(str::to_owned)
+    }
 }
