@@ -50,6 +50,7 @@ pub(crate) fn main() -> ExitCode {
         Some("shim") => executor::shim_main(args),
         Some("enter") => executor::enter_main(args),
         Some("volume") => rialto_node_block::volume_main(args),
+        Some("try-volume") => rialto_node_block::trial_main(args),
         Some("export-copy") => rialto_node_block::export_main(args),
         Some("proxy") => {
             run_beside_shims("proxy");

@@ -164,6 +164,11 @@ impl Copies {
         let _ = timeout(ADOPTION_TIMEOUT, all_report).await;
     }
 
+    /// Tries whether this machine can store and mount a volume.
+    pub async fn try_volume(&self) -> crate::Trial {
+        crate::trial::run(&self.0.settings).await
+    }
+
     /// Returns whether this machine has a copy of the volume, or an order for one.
     pub fn has(&self, volume: VolumeId) -> bool {
         lock(&self.0.table).entries.contains_key(&volume)

@@ -18,6 +18,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, PosixFadviseAdvice, fallocate, fcntl, posix_fadvise};
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{Whence, lseek};
+use rialto_node_base::sys::descriptor::path_of;
 use rialto_node_mirror::store::{BLOCK, Disk, Error, File, Result};
 
 const ALIGNMENT: usize = BLOCK as usize;
@@ -106,11 +107,7 @@ impl Disk for FileDisk {
     }
 
     fn punch(&self, file: File, offset: u64, length: u64) -> Result<()> {
-        let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-        self.with("discard in", file, |open| match open.fallocate(flags, offset, length) {
-            Err(Errno::EOPNOTSUPP) => open.overwrite_data(offset, length),
-            result => Ok(result?),
-        })
+        self.with("discard in", file, |open| open.punch(offset, length))
     }
 
     fn set_length(&self, file: File, length: u64) -> Result<()> {
@@ -144,6 +141,37 @@ impl Disk for FileDisk {
         let space = statvfs(&self.0.path).map_err(|error| convert("measure", &self.0.path, &error.into()))?;
         Ok(space.blocks_free().saturating_mul(space.fragment_size()))
     }
+}
+
+/// Treats a file without a name in `dir` like an image, with the same fallbacks for direct I/O and holes.
+pub(crate) fn try_image(dir: &Path) -> io::Result<()> {
+    let mut options = fs::OpenOptions::new();
+    options.read(true).write(true).mode(0o600);
+    let unnamed = options.clone().custom_flags(OFlag::O_TMPFILE.bits()).open(dir);
+    let (image, file) = match unnamed {
+        Ok(file) => (OpenFile::open(&path_of(&file), true)?, file),
+        // Some file systems have no such files. The next trial reuses the name if this one is killed.
+        Err(error) if error.raw_os_error() == Some(Errno::EOPNOTSUPP as i32) => {
+            let path = dir.join("trial-image");
+            let file = options.create(true).truncate(true).open(&path)?;
+            let image = OpenFile::open(&path, true);
+            fs::remove_file(&path)?;
+            (image?, file)
+        }
+        Err(error) => return Err(error),
+    };
+
+    file.set_len(4 * BLOCK)?;
+    image.write(BLOCK, &[1; 2 * ALIGNMENT])?;
+    image.punch(BLOCK, BLOCK)?;
+    file.sync_data()?;
+
+    let mut found = [0; 2 * ALIGNMENT];
+    image.read(BLOCK, &mut found)?;
+    if found[..ALIGNMENT] != [0; ALIGNMENT] || found[ALIGNMENT..] != [1; ALIGNMENT] {
+        return Err(io::Error::other("a file with a hole reads back wrong"));
+    }
+    Ok(())
 }
 
 struct OpenFile {
@@ -190,6 +218,14 @@ impl OpenFile {
             return self.write(offset, &aligned[start..]);
         }
         self.with_fallback(|| self.file.write_all_at(data, offset))
+    }
+
+    fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
+        let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        match self.fallocate(flags, offset, length) {
+            Err(Errno::EOPNOTSUPP) => self.overwrite_data(offset, length),
+            result => Ok(result?),
+        }
     }
 
     fn needs_alignment(&self, buffer: &[u8]) -> bool {

@@ -9,6 +9,7 @@
 //! | [`frontend`] | `rialtod volume` | Shows the volume as a mounted file system |
 //! | [`disk`] | `rialtod volume` | The files of the store |
 //! | `export` | `rialtod export-copy` | Reads the files of a copy that has no process |
+//! | `trial` | `rialtod try-volume` | Tries whether this machine can store and mount a volume |
 //! | `superseded` | The daemon | The copies that a forced promotion has set aside |
 //! | `control`, `greeting` | Both | The protocol between the two, and the first bytes on the network |
 //! | `layout`, `tasks` | Both | A copy's directory, and the tasks that use its volume |
@@ -28,6 +29,7 @@ mod layout;
 mod process;
 mod superseded;
 mod tasks;
+mod trial;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -35,6 +37,7 @@ pub use copies::{Copies, Daemon, MountedSnapshot, Settings, end_orphans};
 pub use export::export_main;
 pub use process::volume_main;
 pub use superseded::SupersededCopies;
+pub use trial::{Trial, trial_main};
 
 /// A panic ends a copy's process, and the daemon's values are valid after each statement.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -56,6 +56,12 @@ pub(super) fn format(device: &Path) -> io::Result<()> {
     run("mke2fs", &[&layout[..], &lazily].concat(), device, 0)
 }
 
+/// Starts the programs that only a damaged or a growing volume needs. Each prints its usage or version.
+pub(super) fn try_tools() -> io::Result<()> {
+    run("e2fsck", &[], Path::new("-V"), 0)?;
+    run("resize2fs", &[], Path::new("-h"), 1)
+}
+
 /// The fields of the superblock that decide what must happen before a mount.
 struct Superblock {
     bytes: u64,

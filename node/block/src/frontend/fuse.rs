@@ -208,21 +208,27 @@ pub(super) unsafe fn own(result: libc::c_long) -> io::Result<OwnedFd> {
 }
 
 pub(super) fn create_mount(channel: &File) -> io::Result<OwnedFd> {
-    let context = open_context(c"fuse")?;
-    let configure = |command: libc::c_uint, key: *const libc::c_char, value: *const libc::c_char| {
-        // SAFETY: the key and the value are C strings or null.
-        let result = unsafe { libc::syscall(libc::SYS_fsconfig, context.as_raw_fd(), command, key, value, 0) };
-        nix::errno::Errno::result(result)
-    };
-    for (key, value) in [
+    let settings = [
         (c"source", "rialto".to_owned()),
         (c"fd", channel.as_raw_fd().to_string()),
         (c"rootmode", format!("{:o}", libc::S_IFREG)),
         (c"user_id", nix::unistd::geteuid().to_string()),
         (c"group_id", nix::unistd::getegid().to_string()),
         (c"max_read", REQUEST_BYTES_MAX.to_string()),
-    ] {
-        let value = CString::new(value)?;
+    ];
+    mount_detached(c"fuse", &settings)
+}
+
+/// Mounts a file system at no path. It is unmounted when the last descriptor in it is closed.
+pub(super) fn mount_detached(kind: &CStr, settings: &[(&CStr, String)]) -> io::Result<OwnedFd> {
+    let context = open_context(kind)?;
+    let configure = |command: libc::c_uint, key: *const libc::c_char, value: *const libc::c_char| {
+        // SAFETY: the key and the value are C strings or null.
+        let result = unsafe { libc::syscall(libc::SYS_fsconfig, context.as_raw_fd(), command, key, value, 0) };
+        nix::errno::Errno::result(result)
+    };
+    for (key, value) in settings {
+        let value = CString::new(value.as_str())?;
         configure(FSCONFIG_SET_STRING, key.as_ptr(), value.as_ptr())?;
     }
     configure(FSCONFIG_CMD_CREATE, std::ptr::null(), std::ptr::null())?;

@@ -63,7 +63,7 @@ impl LoopDevice {
                 Err(errno) => return Err(context("cannot set up a loop device")(errno)),
             }
         }
-        Err(io::Error::other("other programs keep taking the free loop devices"))
+        Err(io::Error::new(io::ErrorKind::ResourceBusy, "other programs keep taking the free loop devices"))
     }
 
     pub fn number(&self) -> u32 {

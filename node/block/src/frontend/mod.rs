@@ -14,7 +14,7 @@
 //! | `isolation` | Keeps the process killable while it waits for its own device |
 //! | `write_back` | Bounds the age of unflushed writes |
 //! | `sqlite` | Finds the write-ahead logs of SQLite |
-//! | `support` | Checks that this machine can mount block volumes |
+//! | `support` | Checks and tries whether this machine can mount block volumes |
 
 mod ext4;
 mod fuse;
@@ -41,6 +41,7 @@ use loop_device::LoopDevice;
 pub use mount_point::{clear, show};
 use rialto_data::model::copies::Room;
 pub use support::probe;
+pub(crate) use support::{Lack, try_mount};
 use write_back::WriteBack;
 
 /// The sector size. The offset and the length of every request are multiples of it.

@@ -1,6 +1,6 @@
 //! Connects this machine's copies of block volumes to the brain, the lock group and the executor.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -10,22 +10,25 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rialto_node_base::background::spawn_blocking;
-use rialto_node_block::{Copies, Daemon, Settings, frontend};
+use rialto_node_block::{Copies, Daemon, Settings, Trial, frontend};
 use rialto_node_executor::{BlockVolumes, Sessions};
 use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::{PeerId, VolumeId};
-use rialto_protocol::model::copies::CopyReport;
+use rialto_protocol::model::copies::{CopyReport, Role};
 use rialto_protocol::model::register::{RegisterReply, RegisterRequest};
-use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
 
 use super::locks::Locks;
 use crate::peer::context::Context;
 use crate::peer::lifecycle::executor::cgroup_prefix;
 
-/// The interval at which a machine that cannot mount block volumes checks again.
-const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+/// The first and the longest pause between the trials of a block volume, while they fail or a primary does not mount.
+const TRIAL_PAUSE_MIN: Duration = Duration::from_secs(2);
+const TRIAL_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// After this many inconclusive trials in a row, the cause no longer counts as passing.
+const INCONCLUSIVE_MAX: u32 = 6;
 
 /// The copies, and their way to the brain and the lock group, which start later.
 pub struct CopyService {
@@ -39,11 +42,15 @@ struct Link {
     /// The newest report of each copy that the brain has not got yet.
     reports: Mutex<BTreeMap<VolumeId, CopyReport>>,
     has_reports: Notify,
+    /// The volumes whose primary is here, and has met an obstacle before its mount.
+    unmounted: watch::Sender<BTreeSet<VolumeId>>,
     locks: OnceLock<Locks>,
 }
 
 impl Daemon for Link {
     fn report(&self, volume: VolumeId, report: CopyReport) {
+        let is_stuck = report.role == Role::Primary && !report.is_mounted && report.blocked.is_some();
+        self.unmounted.send_if_modified(|all| if is_stuck { all.insert(volume) } else { all.remove(&volume) });
         self.reports().insert(volume, report);
         self.has_reports.notify_one();
     }
@@ -114,19 +121,24 @@ impl CopyService {
         Self { copies, link }
     }
 
-    /// Returns once the brain knows whether this machine can store copies, and has the reports of the adopted ones. The
-    /// brain must not learn of the executor's tasks before. Later reports follow in the background.
+    /// Returns once the brain knows of any part that this machine lacks for copies, and has the reports of the adopted
+    /// ones. The brain must not learn of the executor's tasks before. The trial of a volume, which other tasks need not
+    /// wait for, and later reports follow in the background.
     pub async fn report_to(&self, cx: &Context) -> Result<(), Failure> {
         let support = match &self.copies {
             Some(copies) => tokio::join!(probe(), copies.adopted()).0,
             None => Err("it runs no containers".into()),
         };
-        cx.send(Input::CopySupport(support.clone())).await?;
+
+        // The failure of an earlier run stays on record until a trial succeeds.
+        if support.is_err() {
+            cx.send(Input::CopySupport(support)).await?;
+        }
         self.link.deliver(cx).await?;
         cx.flush().await?;
-        if self.copies.is_some() {
-            cx.supervise(Name::CopyReports, (self.link.clone(), support), |cx, (link, support)| {
-                Box::pin(async { tokio::try_join!(link.forward(cx), await_support(cx, support)).map(drop) })
+        if let Some(copies) = &self.copies {
+            cx.supervise(Name::CopyReports, (self.link.clone(), copies.clone()), |cx, (link, copies)| {
+                Box::pin(async { tokio::try_join!(link.forward(cx), report_support(cx, link, copies)).map(drop) })
             });
         }
         Ok(())
@@ -145,17 +157,46 @@ async fn probe() -> Result<(), String> {
     spawn_blocking(frontend::probe).await.unwrap_or_else(|error| Err(error.to_string()))
 }
 
-/// Notices when an administrator has installed what the machine lacked.
-async fn await_support(cx: &Context, known: &mut Result<(), String>) -> Result<(), Failure> {
-    while known.is_err() {
-        sleep(PROBE_INTERVAL).await;
-        let support = probe().await;
-        if *known != support {
-            cx.send(Input::CopySupport(support.clone())).await?;
-            *known = support;
+/// Tries a block volume at once, and again while that fails or a primary on this machine keeps failing to mount.
+async fn report_support(cx: &Context, link: &Link, copies: &Copies) -> Result<(), Failure> {
+    let mut unmounted = link.unmounted.subscribe();
+    let mut pause = TRIAL_PAUSE_MIN;
+    let mut inconclusive = 0;
+    loop {
+        // While a part is missing, no process is needed to find that out.
+        let trial = match probe().await {
+            Ok(()) => copies.try_volume().await,
+            Err(reason) => Trial::Failed(reason),
+        };
+        let has_passed = trial == Trial::Passed;
+        inconclusive = if matches!(trial, Trial::Inconclusive(_)) { inconclusive + 1 } else { 0 };
+        match trial {
+            Trial::Inconclusive(reason) if inconclusive < INCONCLUSIVE_MAX => {
+                tracing::debug!(reason, "the trial of a block volume was inconclusive");
+            }
+            Trial::Failed(reason) | Trial::Inconclusive(reason) => cx.send(Input::CopySupport(Err(reason))).await?,
+            _ => cx.send(Input::CopySupport(Ok(()))).await?,
+        }
+
+        let is_stuck = !unmounted.borrow().is_empty();
+        if has_passed && !is_stuck {
+            await_failing_mount(&mut unmounted).await?;
+            pause = TRIAL_PAUSE_MIN;
+        } else {
+            sleep(pause).await;
+            pause = TRIAL_PAUSE_MAX.min(pause * 2);
         }
     }
-    Ok(())
+}
+
+/// Returns once a primary has stayed unmounted for long enough to have tried several times.
+async fn await_failing_mount(unmounted: &mut watch::Receiver<BTreeSet<VolumeId>>) -> Result<(), Failure> {
+    loop {
+        unmounted.wait_for(|all| !all.is_empty()).await.map(drop).or_closed()?;
+        if timeout(TRIAL_PAUSE_MIN, unmounted.wait_for(BTreeSet::is_empty)).await.is_err() {
+            return Ok(());
+        }
+    }
 }
 
 async fn report_sole_voter(cx: &Context, locks: &Locks, known: &mut Option<PeerId>) -> Result<(), Failure> {
