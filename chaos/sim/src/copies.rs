@@ -42,6 +42,12 @@ impl World {
         }
     }
 
+    /// Sets whether a machine can mount block volumes. Its daemon notices at once, or else at its next start.
+    pub fn set_copy_support(&mut self, machine: usize, support: Result<(), String>) {
+        self.blocks.support.insert(machine, support.clone());
+        self.tell(machine, Input::CopySupport(support));
+    }
+
     /// Keeps a machine from reaching the lock group until its daemon restarts.
     pub fn block_lock_traffic(&mut self, machine: usize) {
         self.machines[machine].lock_traffic = false;

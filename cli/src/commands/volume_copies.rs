@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use rialto_client::Client;
-use rialto_protocol::api::{COPY_IN_SYNC, CopyRow, MIRROR_BLOCKED, MirrorStatus, PromoteBody, VolumeDetails};
+use rialto_protocol::api::{
+    COPY_CANNOT_MOUNT, COPY_IN_SYNC, CopyRow, MIRROR_BLOCKED, MirrorStatus, PromoteBody, VolumeDetails,
+};
 
 use crate::args::PromoteVolume;
 use crate::exit::{Exit, Failure};
@@ -85,7 +87,8 @@ pub async fn scrub(client: &Client, out: Output, name: &str, detach: bool) -> Re
     let (mut shown, mut changed) = (0, Instant::now());
     loop {
         let (volume, mirror) = current(client, &asked.data.row.id).await?;
-        let scrubbed: Vec<&CopyRow> = mirror.copies.iter().filter(|copy| copy.state == COPY_IN_SYNC).collect();
+        let has_data = |copy: &&CopyRow| [COPY_IN_SYNC, COPY_CANNOT_MOUNT].contains(&copy.state.as_str());
+        let scrubbed: Vec<&CopyRow> = mirror.copies.iter().filter(has_data).collect();
         let least = scrubbed.iter().map(|copy| percent(copy)).min().unwrap_or(0);
         if least >= 100 {
             out.data(&volume, || scrubbed.iter().map(|copy| one_line(&copy_line(copy)) + "\n").collect())?;

@@ -412,7 +412,10 @@ impl<D: Disk> Mirror<D> {
         if !must_leave {
             return None;
         }
-        known.in_sync.iter().copied().find(|peer| self.can_take_over(known, *peer))
+
+        // A copy that cannot be mounted would have to hand over again.
+        let cannot_mount = |peer: &PeerId| self.order.others.get(peer).is_some_and(|member| member.cannot_mount);
+        known.in_sync.iter().copied().filter(|peer| self.can_take_over(known, *peer)).min_by_key(cannot_mount)
     }
 
     /// Whether another copy is ready to become the primary.

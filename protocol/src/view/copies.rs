@@ -32,12 +32,25 @@ impl View<'_> {
     }
 
     /// The machine that would take over from a block volume's primary. `None` if no other copy is in sync on a machine
-    /// that is up, or if a plain volume keeps the tasks with the primary.
+    /// that is up and can mount it, or if a plain volume keeps the tasks with the primary.
     pub fn successor(&self, id: &VolumeId) -> Option<PeerId> {
         self.with_group(id, |group, block| {
             let first = group.successors(block).first().copied();
-            first.filter(|peer| block.is_usable(peer) && group.pinned_by(block).is_none())
+            let is_able = |peer: &PeerId| block.is_usable(peer) && self.mount_obstacle(peer).is_none();
+            first.filter(|peer| is_able(peer) && group.pinned_by(block).is_none())
         })?
+    }
+
+    /// What a machine lacks to mount block volumes, and the cure.
+    pub fn mount_obstacle(&self, machine: &PeerId) -> Option<&str> {
+        self.brain.state().mount_obstacle(machine)
+    }
+
+    /// The first secondary that is up and in sync but cannot be mounted: its machine's name, and the reason.
+    pub(super) fn unmountable_secondary(&self, block: &BlockVolume) -> Option<(String, &str)> {
+        let secondaries = block.copies().map(|(peer, _)| peer).filter(|peer| *peer != block.primary());
+        let mut usable = secondaries.filter(|peer| block.is_usable(peer) && self.is_up_now(peer));
+        usable.find_map(|peer| Some((self.name_of(&peer), self.mount_obstacle(&peer)?)))
     }
 
     /// The name of the volume that keeps the tasks of a block volume on its primary.

@@ -6,8 +6,8 @@ use super::{Reach, View};
 use crate::api::findings::Finding;
 use crate::api::plan::CROSSING_COST;
 use crate::api::{
-    COPY_IN_SYNC, CopyRow, MIRROR_BLOCKED, MIRROR_DEGRADED, MIRROR_HEALTHY, MIRROR_RESYNCING, MirrorStatus, ScrubRow,
-    listed,
+    COPY_CANNOT_MOUNT, COPY_IN_SYNC, CopyRow, MIRROR_BLOCKED, MIRROR_DEGRADED, MIRROR_HEALTHY, MIRROR_RESYNCING,
+    MirrorStatus, ScrubRow, listed,
 };
 use crate::base::ids::{PeerId, VolumeId};
 use crate::base::order::OrderBy;
@@ -52,14 +52,18 @@ impl View<'_> {
         });
         let (state, problem) = self.mirror_state(id, stored, block, &status);
         status.state = state.into();
-        let problems =
-            problem.into_iter().chain(minor_problems(stored, block, &status).into_iter().map(|(_, text)| text));
+        let minor = minor_problems(stored, block, &status).into_iter().map(|(_, text)| text);
+        let problems = problem.into_iter().chain(minor).chain(self.last_mount_problem(block));
         status.problems = problems.map(|problem| format!("volume {} {problem}", unqualify(stored).1)).collect();
         let staying = layout.members.iter().filter(|machine| !self.has_departed(machine));
         let sites: BTreeSet<&str> = staying.map(|machine| self.brain.index().site_of(machine)).collect();
         if sites.len() > 1 {
             let (name, sites) = (unqualify(stored).1, listed(sites.into_iter().map(String::from)));
             status.notes.push(format!("volume {name} has copies in the sites {sites}; {CROSSING_COST}"));
+        }
+        if let Some(to) = self.pending_switchover(block) {
+            let (name, to) = (unqualify(stored).1, self.name_of(&to));
+            status.notes.push(format!("volume {name} switches over to {to} once its tasks have stopped"));
         }
         let superseded = layout.superseded.iter().map(|(peer, number)| self.undo_advice(stored, peer, *number));
         status.superseded = superseded.collect();
@@ -103,6 +107,7 @@ impl View<'_> {
             },
             None if primary.is_some_and(|primary| primary.silent.contains(machine)) => "silent",
             None if percent.is_some() => MIRROR_RESYNCING,
+            None if block.is_in_sync(machine) && self.is_unmountable(machine, report) => COPY_CANNOT_MOUNT,
             None if block.is_in_sync(machine) => COPY_IN_SYNC,
             None => "behind",
         };
@@ -128,10 +133,43 @@ impl View<'_> {
         self.brain.members().state(machine) > State::Suspect
     }
 
+    /// A mount that exists keeps working, whatever its machine has lost since.
+    fn is_unmountable(&self, machine: &PeerId, report: &CopyReport) -> bool {
+        !report.is_mounted && self.mount_obstacle(machine).is_some()
+    }
+
+    /// What to say about a primary that serves, but could not mount the volume again.
+    fn last_mount_problem(&self, block: &BlockVolume) -> Option<String> {
+        let primary = block.primary();
+        let reason = self.mount_obstacle(&primary)?;
+        let is_serving = block.is_serving() && !self.is_copy_down(&primary);
+        is_serving
+            .then(|| format!("works on {}, which could not mount it again, because {reason}", self.name_of(&primary)))
+    }
+
     /// Whether nothing but its mount keeps the primary from serving.
     fn is_mounting(&self, block: &BlockVolume) -> bool {
-        let report = block.copy(&block.primary()).map(|record| &record.report);
-        !self.is_copy_down(&block.primary()) && report.is_some_and(|one| one.fault.is_none() && one.blocked.is_none())
+        let primary = block.primary();
+        let Some(record) = block.copy(&primary) else { return false };
+        let is_sound = record.report.fault.is_none() && record.report.blocked.is_none();
+        is_sound && !self.is_copy_down(&primary) && !self.is_unmountable(&primary, &record.report)
+    }
+
+    /// The target of a switchover that waits for the tasks to stop. They can write until then.
+    fn pending_switchover(&self, block: &BlockVolume) -> Option<PeerId> {
+        let record = block.copy(&block.primary())?;
+        if record.report.is_mounted && self.is_mounting(block) { record.switches_to } else { None }
+    }
+
+    /// Describes a copy that could not serve.
+    fn copy_problem(&self, block: &BlockVolume, machine: &PeerId, report: &CopyReport) -> String {
+        let row = self.copy_row(block, machine, report);
+        match self.mount_obstacle(machine) {
+            Some(reason) if row.state == COPY_CANNOT_MOUNT => {
+                format!("{} cannot mount its copy, because {reason}", row.machine)
+            }
+            _ => sync_problem(&row, report),
+        }
     }
 
     /// The volume's state, and what to say about it after the volume's name.
@@ -142,25 +180,33 @@ impl View<'_> {
         block: &BlockVolume,
         status: &MirrorStatus,
     ) -> (&'static str, Option<String>) {
-        if let Some(reason) = self.blocked_reason(id, stored) {
+        if let Some(reason) = self.blocked_reason(id, stored)
+            && self.pending_switchover(block).is_none()
+        {
             let state = if self.is_mounting(block) { "is starting" } else { "is blocked" };
             return (MIRROR_BLOCKED, Some(format!("{state}: {reason}")));
         }
         let mut catching_up = status.copies.iter().filter_map(|copy| Some((&copy.machine, copy.percent?)));
         if let Some((machine, percent)) = catching_up.next() {
-            return (MIRROR_RESYNCING, Some(format!("is resyncing its copy on {machine} ({percent}%)")));
+            let mut text = format!("is resyncing its copy on {machine} ({percent}%)");
+            if let Some((other, reason)) = self.unmountable_secondary(block) {
+                text += &format!("; {other} cannot mount its copy, because {reason}");
+            }
+            return (MIRROR_RESYNCING, Some(text));
         }
         if status.in_sync() >= usize::from(status.wanted) {
             return (MIRROR_HEALTHY, None);
         }
-        let mut text = format!("is degraded, with {} of {} copies in sync", status.in_sync(), status.wanted);
+        let unmountable = status.copies.iter().filter(|copy| copy.state == COPY_CANNOT_MOUNT).count();
+        let able = if unmountable > 0 { "able to serve" } else { "in sync" };
+        let mut text = format!("is degraded, with {} of {} copies {able}", status.in_sync(), status.wanted);
         for (machine, record) in block.copies().filter(|(machine, _)| !self.has_departed(machine)) {
             let row = self.copy_row(block, &machine, &record.report);
             if row.state != COPY_IN_SYNC {
-                text += &format!("; {}", copy_problem(&row, &record.report));
+                text += &format!("; {}", self.copy_problem(block, &machine, &record.report));
             }
         }
-        if status.copies.len() < usize::from(status.wanted) {
+        if status.copies.len() - unmountable < usize::from(status.wanted) {
             let obstacles = self.copy_obstacles(id);
             let copies_up = block.copies().filter(|(machine, _)| !self.is_copy_down(machine)).count();
             if obstacles.is_empty() && self.members_seen() as usize <= copies_up {
@@ -181,11 +227,25 @@ impl View<'_> {
             _ if self.has_departed(&primary) => format!("{machine} was removed"),
             None => format!("{machine} no longer has a copy"),
             Some(report) if self.is_copy_down(&primary) || report.fault.is_some() => {
-                copy_problem(&self.copy_row(block, &primary, report), report)
+                self.copy_problem(block, &primary, report)
+            }
+            Some(report) if self.is_unmountable(&primary, report) => {
+                let reason = self.mount_obstacle(&primary).unwrap_or_default();
+                let course = match (self.successor(id), self.pinning_volume(id)) {
+                    (Some(successor), _) => format!("the copy on {} takes over", self.name_of(&successor)),
+                    (None, Some(plain)) => format!("no copy takes over, because its tasks also need volume {plain}"),
+                    (None, None) => "a machine that can mount it takes over once it has a copy in sync".into(),
+                };
+                return Some(format!("{machine} cannot mount it, because {reason}; {course}"));
             }
             Some(CopyReport { blocked: Some(reason), .. }) => return Some(reason.clone()),
             Some(_) if block.is_serving() => return None,
-            Some(_) => return Some(format!("{machine} has not mounted it yet")),
+            Some(_) => {
+                return Some(match block.copy(&primary).and_then(|record| record.switches_to) {
+                    Some(to) => format!("{machine} is handing it over to {}", self.name_of(&to)),
+                    None => format!("{machine} has not mounted it yet"),
+                });
+            }
         };
         Some(format!("{cause}; {}", self.takeover(id, stored, block)))
     }
@@ -199,6 +259,11 @@ impl View<'_> {
                 Some(reason) => format!("the copy on {machine} cannot take over: {reason}"),
                 None => format!("the copy on {machine} takes over"),
             };
+        }
+        if let Some((machine, reason)) = self.unmountable_secondary(block)
+            && self.pinning_volume(id).is_none()
+        {
+            return format!("the copy on {machine} has all data, but that machine cannot mount it, because {reason}");
         }
         let others =
             || block.copies().filter(|(machine, _)| *machine != block.primary() && !self.is_copy_down(machine));
@@ -247,6 +312,7 @@ impl View<'_> {
             {
                 all.extend(self.state_findings(&volume.name, block, &status));
                 let minor = minor_problems(&volume.name, block, &status).into_iter();
+                let minor = minor.chain(self.last_mount_problem(block).map(|text| (Finding::VOLUME_FAULT, text)));
                 all.extend(minor.map(|(kind, problem)| self.of_mirror(kind, &volume.name, &problem)));
             }
             if let Some(conversion) = index.copies.conversion(owner, &volume.id)
@@ -277,7 +343,7 @@ impl View<'_> {
         let Some(text) = status.problems.first().filter(|_| status.state != MIRROR_HEALTHY) else { return Vec::new() };
         let mut degraded = self.of_volume(Finding::VOLUME_DEGRADED, stored, text.clone());
         degraded.cause = self.lost_machine(block.copies().map(|(machine, _)| machine));
-        degraded.cure = full_disk_cure(status);
+        degraded.cure = full_disk_cure(status).or_else(|| mount_cure(status));
         match status.state.as_str() {
             MIRROR_BLOCKED => {
                 let mut blocked = degraded.clone();
@@ -321,8 +387,15 @@ fn full_disk_cure(status: &MirrorStatus) -> Option<String> {
     Some(format!("free disk space on {machines}{other_way}"))
 }
 
+/// What to do about copies that cannot be mounted. The problem's text names what their machines lack.
+fn mount_cure(status: &MirrorStatus) -> Option<String> {
+    let unmountable = status.copies.iter().filter(|copy| copy.state == COPY_CANNOT_MOUNT);
+    let machines = listed(unmountable.map(|copy| copy.machine.clone()));
+    (!machines.is_empty()).then(|| format!("supply what is missing on {machines}, or add a machine for the copy"))
+}
+
 /// Describes a copy that is not in sync.
-fn copy_problem(row: &CopyRow, report: &CopyReport) -> String {
+fn sync_problem(row: &CopyRow, report: &CopyReport) -> String {
     let machine = &row.machine;
     match (row.state.as_str(), &report.fault) {
         ("down", _) => format!("{machine} is down"),

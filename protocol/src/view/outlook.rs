@@ -91,8 +91,9 @@ impl View<'_> {
             return None;
         }
         let block = self.brain.index().volumes.copies.get(&volume.id);
+        let is_able = |peer: &PeerId| self.is_up_now(peer) && self.mount_obstacle(peer).is_none();
         let has_copy =
-            block.is_some_and(|block| block.copies().any(|(peer, _)| block.is_usable(&peer) && self.is_up_now(&peer)));
+            block.is_some_and(|block| block.copies().any(|(peer, _)| block.is_usable(&peer) && is_able(&peer)));
         Some((unqualify(stored).1.into(), has_copy))
     }
 
@@ -128,7 +129,9 @@ impl View<'_> {
             }
         }
         for (owner, volume) in index.volumes.iter() {
-            let is_usable = index.volumes.copies.get(&volume.id).map(|block| (block.primary(), block.is_usable(owner)));
+            let block = index.volumes.copies.get(&volume.id);
+            let is_usable =
+                block.map(|block| (block.primary(), block.is_usable(owner) && self.mount_obstacle(owner).is_none()));
             encode_to(&mut hasher, &(owner, &volume.name, volumes::volume_counts(env, owner, volume), is_usable));
         }
         hasher.finalize().as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))

@@ -129,11 +129,16 @@ impl View<'_> {
         for (stored, is_own) in self.volumes_of_service(document, name) {
             let Some((holder, volume)) = volumes::holder(&self.brain.env, &stored) else { continue };
             let block = self.brain.index().volumes.copies.get(&volume.id);
+            let is_able = |peer: &PeerId| self.is_up_now(peer) && self.mount_obstacle(peer).is_none();
             let has_second = block.is_some_and(|block| {
-                block.copies().any(|(peer, _)| peer != holder && block.is_usable(&peer) && self.is_up_now(&peer))
+                block.copies().any(|(peer, _)| peer != holder && block.is_usable(&peer) && is_able(&peer))
             });
             if !has_second {
-                add(TieKind::Volume, vec![holder], is_own && spec.replicas > 1, unqualify(&stored).1.into());
+                let mut object = unqualify(&stored).1.to_string();
+                if let Some((machine, reason)) = block.and_then(|block| self.unmountable_secondary(block)) {
+                    object += &format!(" that can be mounted; {machine} cannot, because {reason}");
+                }
+                add(TieKind::Volume, vec![holder], is_own && spec.replicas > 1, object);
             }
         }
         if must_outlast && let Some(machine) = only_machine(spec) {

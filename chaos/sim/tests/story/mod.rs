@@ -46,6 +46,7 @@ mod membership;
 mod mirror_changes;
 mod mirror_conversions;
 mod mirrors;
+mod mirrors_unmountable;
 mod mixed_versions;
 mod notify;
 mod one_off;

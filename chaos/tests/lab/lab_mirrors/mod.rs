@@ -6,6 +6,7 @@ mod faults;
 mod outages;
 mod power;
 mod pressure;
+mod support;
 
 use std::time::{Duration, Instant};
 

@@ -14,6 +14,8 @@ pub const MIRROR_BLOCKED: &str = "blocked";
 
 /// The state of a copy that has every flushed write and whose machine is up.
 pub const COPY_IN_SYNC: &str = "in sync";
+/// The state of a copy that has every flushed write, on a machine that cannot mount block volumes.
+pub const COPY_CANNOT_MOUNT: &str = "cannot mount";
 
 /// The state of a block volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Build)]
@@ -53,7 +55,8 @@ pub struct CopyRow {
     /// Whether tasks use this copy.
     pub is_primary: bool,
     /// `in sync`, `resyncing`, `behind` (it lacks writes and is not catching up), `silent` (it does not answer the
-    /// primary), `down` (its machine is down), `disk full`, `missing` (its files are gone) or `failed`.
+    /// primary), `down` (its machine is down), `disk full`, `missing` (its files are gone), `failed` or
+    /// `cannot mount` (it has all writes, but its machine cannot run the tasks on it).
     pub state: String,
     /// The progress of a resync, in percent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,7 +95,7 @@ pub struct PromoteBody {
 }
 
 impl MirrorStatus {
-    /// The number of copies that are in sync on machines that are up.
+    /// The number of copies that are in sync on machines that are up and can mount them.
     pub fn in_sync(&self) -> usize {
         self.copies.iter().filter(|copy| copy.state == COPY_IN_SYNC).count()
     }

@@ -76,6 +76,9 @@ pub struct Member {
     pub contact: Option<Contact>,
     /// The round trip to its machine, in ms.
     pub round_trip_ms: u64,
+    /// Whether its machine cannot mount the volume. A primary with a fault prefers any other successor.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cannot_mount: bool,
 }
 
 /// How the other copies reach and recognise a copy.

@@ -63,9 +63,15 @@ pub struct BlockVolumes {
     is_stepping: bool,
     /// The machine that votes in a cluster of two. The default is the first.
     pub voter: Option<usize>,
+    /// What a trial of a block volume finds on a machine. It succeeds on those without an entry.
+    pub support: BTreeMap<usize, Result<(), String>>,
 }
 
 impl BlockVolumes {
+    pub fn can_mount(&self, machine: usize) -> bool {
+        self.support.get(&machine).is_none_or(Result::is_ok)
+    }
+
     pub fn has(&self, id: &VolumeId) -> bool {
         self.known.contains(id)
     }
@@ -91,6 +97,9 @@ pub trait Copies: Driver {
                 self.blocks_mut().registers.extend(report.register.clone().map(|register| (id, register)));
             }
             let Some(machine) = self.machine_of(&peer) else { continue };
+            if let Some(reason) = self.view(from).and_then(|view| view.mount_obstacle(&peer).map(String::from)) {
+                self.blocks_mut().support.insert(machine, Err(reason));
+            }
             let boot = self.machines()[machine].is_up().then_some(self.machines()[machine].boot);
             let epoch = report.register.as_ref().filter(|_| report.is_mounted).map(|register| register.epoch);
             self.blocks_mut().known.insert(id);
@@ -101,6 +110,9 @@ pub trait Copies: Driver {
 
     /// Has the copies that outlived a machine's last daemon report to its new one.
     fn adopt_copies(&mut self, machine: usize) {
+        if let Some(support) = self.blocks().support.get(&machine).cloned() {
+            self.tell(machine, Input::CopySupport(support));
+        }
         let keys: Vec<Key> = self.blocks().copies.keys().copied().filter(|(at, _)| *at == machine).collect();
         keys.into_iter().for_each(|key| self.report_copy(key));
     }
@@ -292,8 +304,12 @@ pub trait Copies: Driver {
         linked: &BTreeSet<PeerId>,
     ) {
         let ((machine, id), me, now_ms) = (key, register.primary, self.now_ms());
+        let can_mount = self.blocks().can_mount(machine);
+        let is_unmountable = |peer: &PeerId| order.others.get(peer).is_some_and(|member| member.cannot_mount);
         let heir = match order.intent {
-            _ if copy.report.fault.is_some() => register.in_sync.intersection(linked).next().copied(),
+            _ if copy.report.fault.is_some() => {
+                register.in_sync.intersection(linked).copied().min_by_key(is_unmountable)
+            }
             Intent::HandOver { epoch, to } if epoch == register.epoch && self.users(key).is_empty() => {
                 Some(to).filter(|to| register.in_sync.contains(to) && linked.contains(to))
             }
@@ -306,7 +322,7 @@ pub trait Copies: Driver {
             }
             return;
         }
-        copy.report.is_formatted |= order.intent == Intent::Create;
+        copy.report.is_formatted |= order.intent == Intent::Create && can_mount;
         let is_ordered = matches!(order.intent, Intent::Promote { epoch, .. } if epoch == register.epoch);
         if copy.epoch != Some(register.epoch) || is_ordered {
             let start = |register: &mut Register| {
@@ -314,11 +330,14 @@ pub trait Copies: Driver {
                 register.epoch += 1;
             };
             if copy.report.is_formatted && self.swap(key, copy, start) {
-                (copy.epoch, copy.is_creating, copy.report.is_mounted) = (Some(register.epoch + 1), false, true);
+                (copy.epoch, copy.is_creating, copy.report.is_mounted) = (Some(register.epoch + 1), false, can_mount);
                 copy.report.role = Role::Primary;
             }
             return;
         }
+
+        // A primary that cannot mount keeps trying, and brings other copies in sync meanwhile.
+        copy.report.is_mounted |= can_mount;
         let since = |times: &BTreeMap<PeerId, u64>, peer: &PeerId| (*peer, times.get(peer).copied().unwrap_or(now_ms));
         let silent = register.in_sync.difference(linked).filter(|peer| **peer != me);
         copy.silent_ms = silent.map(|peer| since(&copy.silent_ms, peer)).collect();

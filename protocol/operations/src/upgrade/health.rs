@@ -23,6 +23,10 @@ pub struct Health {
     pub has_quorum: bool,
     /// Whether another machine responds, and has this machine's latest report.
     pub is_heard: bool,
+    can_mount: bool,
+    /// Why it cannot mount block volumes.
+    #[serde(skip)]
+    mount_obstacle: Option<String>,
     /// The claims of the settled tasks that run.
     running: BTreeSet<String>,
     #[serde(skip)]
@@ -34,6 +38,8 @@ impl Health {
     pub fn read(view: &View<'_>, me: PeerId, now_ms: u64) -> Self {
         let Some((_, machine)) = view.machine(&me.hex()) else { return Self::default() };
         let mut health = Self { has_executor: machine.reason.is_none(), ..Self::default() };
+        health.mount_obstacle = view.mount_obstacle(&me).map(String::from);
+        health.can_mount = health.mount_obstacle.is_none();
         let (all, settled) =
             (TaskFilter { all: true, ..TaskFilter::default() }, rfc3339(now_ms.saturating_sub(SETTLED_MS)));
         let rows = view.everywhere().flat_map(|view| view.tasks(&all));
@@ -65,6 +71,11 @@ impl Health {
         if let Some((.., fault)) = abilities.into_iter().find(|(had, has, _)| *had && !has) {
             return Some(fault.into());
         }
+        if before.can_mount
+            && let Some(reason) = &self.mount_obstacle
+        {
+            return Some(format!("it cannot mount block volumes, because {reason}"));
+        }
         // Some tasks fail at any time.
         let (failed, all) = (before.running.intersection(&self.failed).count(), before.running.len());
         (2 * failed > all).then(|| format!("{failed} of its {all} tasks have failed"))
@@ -81,6 +92,14 @@ mod tests {
         assert_eq!(Health { has_proxy: true, ..before.clone() }.regression(&before), None);
         let fault = Health { has_quorum: false, ..before.clone() }.regression(&before);
         assert_eq!(fault.as_deref(), Some("it reaches no quorum of the lock group"));
+    }
+
+    #[test]
+    fn losing_block_volumes_is_a_regression() {
+        let after = Health { mount_obstacle: Some("it has no FUSE".into()), ..Health::default() };
+        assert_eq!(after.regression(&Health::default()), None);
+        let fault = after.regression(&Health { can_mount: true, ..Health::default() });
+        assert_eq!(fault.as_deref(), Some("it cannot mount block volumes, because it has no FUSE"));
     }
 
     #[test]

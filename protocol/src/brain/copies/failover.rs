@@ -4,6 +4,8 @@
 //!
 //! The secondaries rank themselves, and each waits for the turns of those before it. An order is always safe: the copy
 //! promotes itself only if the register names it as in sync, and only once it no longer hears the primary.
+//!
+//! A copy that cannot be mounted takes over only as the last one in sync. It then fills another copy, and hands over.
 
 use super::own::Subject;
 use super::{Review, SOON_MS};
@@ -57,6 +59,9 @@ impl Timers {
         };
         let since_ms = self.failed.filter(|(failed, _)| *failed == epoch).map_or(now, |(_, since_ms)| since_ms);
         self.failed = Some((epoch, since_ms));
+        if !env.state.can_mount(&me) && (group.has_able_successor(block) || !block.is_formatted()) {
+            return Intent::Keep;
+        }
         let turn = group.successors(block).iter().position(|peer| *peer == me);
         match turn.is_some_and(|turn| review.is_due(env, since_ms + turn as u64 * env.wait_for_all_ms(TURN_MS, 16))) {
             true if block.is_formatted() => Intent::Promote { epoch, patience_ms, accept_data_loss: false },
@@ -98,6 +103,10 @@ impl Timers {
             let wait_ms = group.lost_after_ms(env.tolerance().machine_ms).saturating_add(ORPHANED_MS);
             review.is_due(env, since_ms.saturating_add(wait_ms.max(env.wait_for_all_ms(ORPHANED_MS, 48))))
         });
-        (is_gone || is_abandoned).then_some(PATIENCE_MS)
+
+        // A primary that cannot mount the volume hands over within the patience, unless its peer is older.
+        let is_stranded = !env.state.can_mount(&primary) && report.is_some_and(|report| !report.is_mounted);
+        let could_serve = env.state.can_mount(&me) && (block.is_usable(&me) || !block.is_formatted());
+        (is_gone || is_abandoned || (is_stranded && could_serve)).then_some(PATIENCE_MS)
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! It ranks the present members and the eligible machines, and adds the best ones. It drops the other members only when
 //! all of the best are in sync, so a replacement, a move and a lower number of copies follow one rule.
+//!
+//! A member that cannot mount the volume still has good data. It only ranks lower, so it stays unless another machine
+//! takes its place.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,12 +26,16 @@ const LOST_MS: u64 = 600_000;
 const ACCEPT_MS: u64 = 20_000;
 /// How long a machine that has not done so, or whose copy was replaced, gets no new one, in ms.
 const AVOID_MS: u64 = 300_000;
+/// How long a member may be unable to mount before it is replaced, in ms. Its machine tries several times meanwhile.
+const UNMOUNTABLE_MS: u64 = 35_000;
 
 /// What the primary remembers about other machines. Times are monotonic, in ms.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     /// Since when each member has been neither in sync nor catching up.
     unwell_ms: BTreeMap<PeerId, u64>,
+    /// Since when each member has been unable to mount the volume.
+    unmountable_ms: BTreeMap<PeerId, u64>,
     avoided_until_ms: BTreeMap<PeerId, u64>,
 }
 
@@ -46,12 +53,13 @@ impl Timers {
         let before = layout.members.clone();
         self.avoided_until_ms.retain(|_, until_ms| !review.is_due(env, *until_ms));
         let lost = self.review_members(env, review, group, block, layout);
+        let unmountable = self.review_mounts(env, review, layout);
         let is_eligible = |peer: &PeerId| {
             block.record(peer).is_none()
                 && !self.avoided_until_ms.contains_key(peer)
                 && group.obstacle(layout.size, peer).is_none()
         };
-        let chosen = choose(env, group, block, layout, &lost, is_eligible);
+        let chosen = choose(env, group, block, layout, &lost, &unmountable, is_eligible);
         // The machine that takes over next needs a copy in addition to those.
         let target = volumes::move_of(env, &subject.volume.id).map(|(_, record)| record.to);
         let next = target.or_else(|| group.home(None)).filter(|peer| *peer != me && !lost.contains(peer));
@@ -83,6 +91,22 @@ impl Timers {
         let added = layout.members.difference(&before).map(|peer| format!("gets a copy on {}", name(peer)));
         let dropped = before.difference(&layout.members).filter(|peer| block.copy(peer).is_some());
         added.chain(dropped.map(|peer| format!("drops its copy on {}", name(peer)))).collect()
+    }
+
+    /// The members that are due for replacement because they cannot mount the volume.
+    fn review_mounts(&mut self, env: &Env, review: &mut Review, layout: &Layout) -> BTreeSet<PeerId> {
+        let earlier = std::mem::take(&mut self.unmountable_ms);
+        let mut due = BTreeSet::new();
+        for peer in layout.members.iter().filter(|peer| !env.state.can_mount(peer)) {
+            let since_ms = earlier.get(peer).copied().unwrap_or(env.cx.now().ms);
+            self.unmountable_ms.insert(*peer, since_ms);
+
+            // A drain waits for the replacement.
+            if env.state.is_draining(&env.cx.me()) || review.is_due(env, since_ms + UNMOUNTABLE_MS) {
+                due.insert(*peer);
+            }
+        }
+        due
     }
 
     /// Removes the members that store nothing of use. Returns those that are due for replacement.
@@ -137,14 +161,20 @@ fn choose(
     block: &BlockVolume,
     layout: &Layout,
     lost: &BTreeSet<PeerId>,
+    unmountable: &BTreeSet<PeerId>,
     is_eligible: impl Fn(&PeerId) -> bool,
 ) -> BTreeSet<PeerId> {
-    let (me, index, count) = (env.cx.me(), env.state.index(), usize::from(layout.granted));
+    let (me, index) = (env.cx.me(), env.state.index());
+
+    // A primary that cannot mount the volume fills one more copy, if it has none to hand over to.
+    let needs_successor = !group.can_serve(&me) && !group.has_able_successor(block) && group.pinned_by(block).is_none();
+    let count = usize::from(layout.granted) + usize::from(needs_successor);
+
     let flaws = |peer: &PeerId| {
         [
             lost.contains(peer),
             layout.leaving == Some(*peer),
-            group.cannot_run(peer).is_some(),
+            group.cannot_run(peer).is_some() || unmountable.contains(peer),
             env.state.is_pooled(peer),
         ]
     };

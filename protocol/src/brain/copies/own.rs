@@ -194,7 +194,10 @@ impl OwnCopy {
         self.failover = Default::default();
         let report = self.report.as_ref().unwrap_or(&record.report);
         record.layout = super::layout::arrange(env, review, subject, report, &mut self.members, superseded);
+        let is_able = |(peer, _): (PeerId, &CopyRecord)| env.state.can_mount(&peer);
         match record.promotion {
+            // Another copy may finish the creation only while this one is absent.
+            _ if !block.is_formatted() && !env.state.can_mount(&me) && block.copies().any(is_able) => Intent::Stop,
             _ if !block.is_formatted() => Intent::Create,
             Some(asked) => {
                 Intent::Promote { epoch: asked.epoch, patience_ms: 0, accept_data_loss: asked.accept_data_loss }
@@ -322,7 +325,8 @@ fn order_for(env: &Env, id: &VolumeId, block: &BlockVolume, volume: Option<&Volu
         let is_direct = gateway.is_none() || index.pair_mode(&me, &peer) == PairMode::Switching;
         let advertised = addresses.iter().map(SocketAddr::ip).filter(|_| is_direct);
         let hosts = gateway.map(Into::into).into_iter().chain(advertised).collect();
-        (peer, build!(Member { hosts, contact: record.report.contact, round_trip_ms }))
+        let cannot_mount = !env.state.can_mount(&peer);
+        (peer, build!(Member { hosts, contact: record.report.contact, round_trip_ms, cannot_mount }))
     };
     // A time in the future would make the copy scrub again and again.
     let requested = block.copies().map(|(_, record)| record.scrub_at).filter(|at| *at <= wall);

@@ -56,6 +56,7 @@ pub(crate) fn plan_promotion(
     let (group, primary, is_working) = (CopyGroup::of(env, &ties), block.primary(), works(env, block));
     let is_up = |peer: &PeerId| env.peers.members().state(peer) <= State::Suspect;
     let blocked = Some(primary).filter(|_| !is_working && is_up(&primary) && block.is_usable(&primary));
+    let blocked = blocked.filter(|primary| group.can_serve(primary) || !group.has_able_successor(block));
     let repeated = is_newly_promoted(env, block).then_some(primary);
     let Some(peer) = machine.or(blocked).or(repeated).or_else(|| group.successors(block).first().copied()) else {
         return Err(RequestError::Denied(format!("volume {name} has no other usable copy on a machine that is up")));
@@ -79,6 +80,13 @@ pub(crate) fn plan_promotion(
         _ => {}
     }
     let is_mounted = is_up(&primary) && block.copy(&primary).is_some_and(|one| one.report.is_mounted);
+
+    // The last copy in sync is of use without a mount, because it can fill another one.
+    if let Some(reason) = env.state.mount_obstacle(&peer)
+        && (is_mounted || group.has_able_successor(block))
+    {
+        return refuse(&format!("that machine cannot mount it, because {reason}"));
+    }
     if !block.is_in_sync(&peer) && (is_mounted || !accept_data_loss) {
         return refuse(match is_mounted {
             true => "it is not in sync, and the primary is up; wait until it has caught up",

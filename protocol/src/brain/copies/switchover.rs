@@ -1,5 +1,6 @@
 //! The primary's decision to hand a volume over: for a drain, a move, a user's promotion, to join the other volumes
-//! of its tasks, or to find room for them. It stops the tasks first, and their steward places them with the new primary.
+//! of its tasks, to find room for them, or because this machine cannot mount it. It stops the tasks first, and their
+//! steward places them with the new primary.
 
 use super::own::Subject;
 use super::users::{Cause, stop_users};
@@ -88,7 +89,7 @@ impl Timers {
         if record.switches_to.is_some() || group.is_requested(&home) {
             return Some(home);
         }
-        let is_due = match is_draining {
+        let is_due = match is_draining && group.can_serve(&me) {
             true => may_go,
             false => review.is_due(env, since_ms + env.wait_for_all_ms(APART_MS, 12)),
         };

@@ -47,6 +47,11 @@ pub(super) fn unfit_as_target(env: &Env, steward: &Steward, record: &VolumeMove,
     if let Some(reason) = env.state.lacks_copy_support(peer).filter(|_| copy_bytes > 0) {
         return Some(format!("it cannot store a copy: {reason}"));
     }
+    if let Some(reason) = env.state.mount_obstacle(peer)
+        && record.volumes.iter().any(|volume| index.volumes.copies.get(&volume.id).is_some())
+    {
+        return Some(format!("it cannot mount its copy: {reason}"));
+    }
     let size = record.size().saturating_add(copy_bytes);
     if size > free {
         let (size, free) = (format::amount(DISK_BYTES, size), format::amount(DISK_BYTES, free));

@@ -210,6 +210,17 @@ impl<'a> CopyGroup<'a> {
             }
     }
 
+    /// Whether a machine has all the volumes mounted, or could mount them.
+    pub(crate) fn can_serve(&self, peer: &PeerId) -> bool {
+        let is_mounted = |block: &BlockVolume| block.copy(peer).is_some_and(|record| record.report.is_mounted);
+        self.env.state.can_mount(peer) || self.blocks.iter().all(|(_, block)| is_mounted(block))
+    }
+
+    /// Whether a secondary is in sync on a live machine that can mount it.
+    pub(crate) fn has_able_successor(&self, block: &BlockVolume) -> bool {
+        self.successors(block).iter().any(|peer| block.is_usable(peer) && self.env.state.can_mount(peer))
+    }
+
     /// Whether a user's promotion or move wants a machine as the primary.
     pub(crate) fn is_requested(&self, peer: &PeerId) -> bool {
         self.blocks.iter().any(|(volume, block)| {
@@ -234,7 +245,8 @@ impl<'a> CopyGroup<'a> {
         let needs_room = self.is_waiting() && self.env.cx.outage_bug != Some(OutageBug::StayCrowded);
         let best = candidates.min_by_key(|peer| {
             // A changed placement rule restarts no task.
-            let is_unfit = !self.runs_on(peer) && self.cannot_run(peer).is_some();
+            let cannot_run = !self.runs_on(peer) && self.cannot_run(peer).is_some();
+            let is_unfit = (!self.can_serve(peer), cannot_run);
             let is_leaving = draining == Some(peer) || self.env.state.is_draining(peer);
             let is_full = needs_room && self.is_crowded(peer);
             (is_unfit, is_leaving, !self.is_requested(peer), is_full, *peer != first.primary(), self.preference(peer))
@@ -253,7 +265,8 @@ impl<'a> CopyGroup<'a> {
                 let gaps = self.blocks.iter().filter(|(_, other)| !other.is_usable(&peer)).count();
                 let seen = record.report.register.as_ref().map(|register| (register.epoch, register.version));
                 let recency = (!block.is_usable(&peer)).then_some((!record.report.is_formatted, Reverse(seen)));
-                let is_unfit = (!self.is_responsive(&peer), self.cannot_run(&peer).is_some());
+                let cannot_mount = !self.env.state.can_mount(&peer);
+                let is_unfit = (cannot_mount, !self.is_responsive(&peer), self.cannot_run(&peer).is_some());
                 ((recency, is_unfit, gaps, self.env.state.is_draining(&peer), self.preference(&peer)), peer)
             })
             .collect();

@@ -28,9 +28,13 @@ impl CopyGroup<'_> {
 
     /// Why the tasks cannot leave the draining machine `from` now.
     pub(crate) fn switch_delay(&self, from: &PeerId) -> Option<SwitchDelay> {
-        let is_other = |home: &PeerId| home != from && !self.env.state.is_draining(home);
+        let state = &self.env.state;
+        let is_other = |home: &PeerId| home != from && !state.is_draining(home) && state.can_mount(home);
         let Some(to) = self.home(Some(from)).filter(is_other) else {
-            let text = "a copy in sync on another machine that can run its tasks".to_string();
+            let mut text = "a copy in sync on another machine that can run its tasks".to_string();
+            if let Some((peer, reason)) = self.unmountable_member(from) {
+                text += &format!("; {} cannot mount its copy, because {reason}", state.machine_name(&peer));
+            }
             return Some(if self.expects_copy(from) { SwitchDelay::Passing(text) } else { SwitchDelay::Lasting(text) });
         };
         if self.is_crowded(&to) {
@@ -47,10 +51,23 @@ impl CopyGroup<'_> {
     /// Whether another machine has a copy that will be ready without a user's help.
     fn expects_copy(&self, from: &PeerId) -> bool {
         let members = self.blocks().iter().flat_map(|(_, block)| &block.layout().members);
-        members.filter(|peer| *peer != from).any(|peer| {
+        let has_member = members.filter(|peer| *peer != from).any(|peer| {
             let is_up = self.env.peers.members().state(peer) <= State::Suspect;
-            is_up && !self.env.state.is_draining(peer) && self.cannot_run(peer).is_none()
-        })
+            let is_able = self.env.state.can_mount(peer) && self.cannot_run(peer).is_none();
+            is_up && is_able && !self.env.state.is_draining(peer)
+        });
+
+        // The primary is about to replace a copy that cannot be mounted.
+        let has_room =
+            |peer: &PeerId| self.blocks().iter().all(|(_, block)| self.obstacle(block.layout().size, peer).is_none());
+        let has_replacement = || self.env.peers.members().live().any(|peer| peer != *from && has_room(&peer));
+        has_member || (self.unmountable_member(from).is_some() && has_replacement())
+    }
+
+    /// A machine other than `from` that cannot mount its copy, and the reason.
+    fn unmountable_member(&self, from: &PeerId) -> Option<(PeerId, &str)> {
+        let members = self.blocks().iter().flat_map(|(_, block)| &block.layout().members);
+        members.filter(|peer| *peer != from).find_map(|peer| Some((*peer, self.env.state.mount_obstacle(peer)?)))
     }
 
     /// A task that uses the volumes on a machine, and must run to its end.

@@ -46,6 +46,16 @@ impl State {
         self.index.volumes.copies.unsupported(peer).or_else(upgrade)
     }
 
+    /// Why a machine cannot mount block volumes, if it has said so. Its copies can still follow a primary and be the
+    /// source of a resync.
+    pub(crate) fn mount_obstacle(&self, peer: &PeerId) -> Option<&str> {
+        self.index.volumes.copies.unsupported(peer)
+    }
+
+    pub(crate) fn can_mount(&self, peer: &PeerId) -> bool {
+        self.mount_obstacle(peer).is_none()
+    }
+
     /// The members that do not support a protocol version, including those that are down.
     pub(crate) fn older_than(&self, protocol: u32) -> Vec<PeerId> {
         let members = self.index.machines.keys().filter(|peer| !self.index.departed.contains_key(*peer));
