@@ -24,6 +24,10 @@ pub struct Health {
     pub has_quorum: bool,
     /// Whether another machine responds, and has this machine's latest report.
     pub is_heard: bool,
+    can_mount: bool,
+    /// Why it cannot mount block volumes.
+    #[serde(skip)]
+    mount_obstacle: Option<String>,
     /// The claims of the settled tasks that run.
     running: BTreeSet<String>,
     /// The abilities that the machine lacks, by their keys, each as a message. `None` if the version tries none.
@@ -41,6 +45,8 @@ impl Health {
         };
         let lacks: BTreeMap<String, String> = view.lacks(&me).into_iter().map(describe).collect();
         let mut health = Self { has_executor: view.has_executor(&me), lacks: Some(lacks), ..Self::default() };
+        health.mount_obstacle = view.mount_obstacle(&me).map(String::from);
+        health.can_mount = health.mount_obstacle.is_none();
 
         let (all, settled) =
             (TaskFilter { all: true, ..TaskFilter::default() }, rfc3339(now_ms.saturating_sub(SETTLED_MS)));
@@ -87,6 +93,11 @@ impl Health {
         if let Some((.., fault)) = abilities.into_iter().find(|(had, has, _)| *had && !has) {
             return Some(fault.into());
         }
+        if before.can_mount
+            && let Some(reason) = &self.mount_obstacle
+        {
+            return Some(format!("it cannot mount block volumes, because {reason}"));
+        }
         // Some tasks fail at any time.
         let (failed, all) = (before.running.intersection(&self.failed).count(), before.running.len());
         (2 * failed > all).then(|| format!("{failed} of its {all} tasks have failed"))
@@ -113,6 +124,14 @@ mod tests {
         assert_eq!(unfit.regression(&fit).as_deref(), Some("no overlay"));
         assert_eq!(unfit.regression(&unfit), None);
         assert_eq!(unfit.regression(&Health::default()), None);
+    }
+
+    #[test]
+    fn losing_block_volumes_is_a_regression() {
+        let after = Health { mount_obstacle: Some("it has no FUSE".into()), ..Health::default() };
+        assert_eq!(after.regression(&Health::default()), None);
+        let fault = after.regression(&Health { can_mount: true, ..Health::default() });
+        assert_eq!(fault.as_deref(), Some("it cannot mount block volumes, because it has no FUSE"));
     }
 
     #[test]
