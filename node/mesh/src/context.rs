@@ -80,6 +80,8 @@ pub(super) struct Shared {
     pub outgoing: Traffic,
     pub incoming: Traffic,
     pub log_limits: LogLimits,
+    /// When the peer finished its start.
+    pub ready_at: OnceLock<Instant>,
     pub events: Sink,
     pub commands: mpsc::Sender<Command>,
     /// The peers whose main connection should be replaced.

@@ -225,6 +225,7 @@ impl Mesh {
             outgoing: counters::Traffic::default(),
             incoming: counters::Traffic::default(),
             log_limits: counters::LogLimits::default(),
+            ready_at: OnceLock::new(),
             events,
             commands: commands.0,
             stalls: stalls.0,
@@ -263,6 +264,12 @@ impl Mesh {
     /// Sets the cluster after joining, which lets this peer admit others.
     pub fn set_cluster(&self, cluster: ClusterId) {
         *self.shared.cluster.write().expect("the lock is not poisoned") = Some(cluster);
+    }
+
+    /// Notes that the peer has loaded its list of members. Until shortly after that, it does not warn of non-members.
+    #[doc(hidden)]
+    pub fn note_ready(&self) {
+        let _ = self.shared.ready_at.set(tokio::time::Instant::now());
     }
 
     /// Replaces the allow list and the members' advertised addresses (`IP:PORT`). It applies immediately, also to open

@@ -31,6 +31,8 @@ const IDLE: Duration = Duration::from_millis(CONNECTION_IDLE_MS);
 const STRANGER_MAX: Duration = Duration::from_secs(2);
 /// A non-member that has opened a `hello` stream gets this many further periods to be admitted.
 const HELLO_EXTENSIONS_MAX: u32 = 8;
+/// The time that a started peer gets to learn of the machines that have joined in its absence.
+const CATCH_UP: Duration = Duration::from_secs(30);
 /// Minimum interval between log lines about one non-member, and the number of non-members tracked for that.
 const LOG_AGAIN_AFTER: Duration = Duration::from_secs(600);
 const LOGGED_MAX: usize = 256;
@@ -281,6 +283,10 @@ impl Task {
         self.swarm.close_connection(stranger.id);
         if !peer_access.has_greeted() {
             self.shared.counters.strangers.add(1);
+            // A starting peer does not know all members yet. A real non-member dials again, and is logged then.
+            if self.shared.ready_at.get().is_none_or(|ready_at| ready_at.elapsed() < CATCH_UP) {
+                return;
+            }
             // A removed peer redials forever, so log it only occasionally.
             let now = Instant::now();
             if self.logged.len() >= LOGGED_MAX {
