@@ -146,6 +146,7 @@ impl From<Error> for Failure {
                     "start a local peer with `rialtod`, or select another with --api URL (RIALTO_API) or \
                          --socket PATH"
                 };
+                let hint = crate::service::waiting_reason(&tried).unwrap_or_else(|| hint.into());
                 Failure::new(exit, Error::NoPeer(tried).to_string()).hint(hint)
             }
             Error::Refused(body) => {

@@ -20,6 +20,7 @@ mod namespace;
 mod output;
 mod peer;
 mod prompt;
+mod service;
 mod table;
 mod terminal;
 mod whole_lines;

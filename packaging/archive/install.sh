@@ -183,6 +183,8 @@ start_peer() {
     return
   fi
   systemctl restart rialtod.service || fail "the peer did not start; see 'journalctl -u rialtod'"
+  status=$(systemctl show --property StatusText --value rialtod.service)
+  case $status in 'waiting for '*) say "the peer is $status" && return ;; esac
   say "the peer is running; see 'rialto status'"
 }
 

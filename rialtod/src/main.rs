@@ -190,6 +190,7 @@ fn run(settings: Settings) -> anyhow::Result<()> {
     if config.stop_other {
         return stop_other(&config.data);
     }
+    peer::await_data_directory(config);
     let dir = DataDir::take(&config.data)?;
     let passphrase = std::env::var_os(BACKUP_PASSPHRASE_VARIABLE);
     // Shims and other child processes must not inherit it.
@@ -211,6 +212,7 @@ fn join(config: Config) -> anyhow::Result<()> {
     let mut input = io::stdin().lock().take(2 * TOKEN_CHARS_MAX as u64);
     input.read_line(&mut token).context("cannot read the token from standard input")?;
     Invitation::parse(&token).context("standard input")?;
+    peer::require_data_disk(&config)?;
     let dir = DataDir::take(&config.data)?;
     println!("{}", wait_for(peer::join_only(config, dir, token))??.hex());
     Ok(())
@@ -234,10 +236,17 @@ fn wait_for<T>(future: impl Future<Output = T>) -> anyhow::Result<T> {
 
 /// Stops the peer that uses the data directory, and its tasks. It never starts a peer.
 fn stop_other(data: &Path) -> anyhow::Result<()> {
-    if !data.exists() {
-        println!("no peer has ever run in {}; nothing to stop", data.display());
+    let failed = "cannot stop the tasks that an earlier peer left running";
+    let stopped = "stopped the tasks that an earlier peer left running";
+    if !data_dir::was_used(data).map_err(|error| DataDirError::Io(data.into(), error))? {
+        // The directory may have been moved or deleted under its tasks.
+        match wait_for(peer::end_remains(data))?.context(failed)? {
+            true => println!("{stopped}"),
+            false => println!("no peer has ever run in {}; nothing to stop", data.display()),
+        }
         return Ok(());
     }
+
     let is_unusable = match DataDir::take(data) {
         Err(DataDirError::Taken(path, pid)) if pid > 0 => {
             signals::stop_with_tasks(pid).with_context(|| format!("cannot signal the peer (process {pid})"))?;
@@ -249,16 +258,19 @@ fn stop_other(data: &Path) -> anyhow::Result<()> {
         Err(DataDirError::Retired(..)) => true,
         Err(error) => return Err(error.into()),
     };
-    println!("no peer is running in {}; nothing to stop", data.display());
-    let failed = "cannot stop the tasks that an earlier peer left running";
-    if orphans(data).context(failed)?.is_empty() {
-        // The proxy, the tunnel and the copies of block volumes run without tasks too.
-        return wait_for(end_orphans(data))?.context(failed);
-    }
-    if is_unusable {
-        // No peer will start here again to stop them.
+
+    // Moving a directory away is how an operator gives it up.
+    let is_given_up = is_unusable || peer::was_moved(data);
+    let had_remains = wait_for(peer::end_remains(data))?.context(failed)?;
+    let has_tasks = !orphans(data).context(failed)?.is_empty();
+
+    // The proxy, the tunnel and the copies of block volumes run without tasks too.
+    if is_given_up || !has_tasks {
         wait_for(end_orphans(data))?.context(failed)?;
-        println!("stopped the tasks that an earlier peer left running");
+        match has_tasks || had_remains {
+            true => println!("{stopped}"),
+            false => println!("no peer is running in {}; nothing to stop", data.display()),
+        }
     } else {
         println!(
             "tasks of an earlier peer are still running; to stop them, start the peer with \

@@ -383,6 +383,12 @@ pub fn end_orphans(data: &Path) {
     }
 }
 
+/// Removes the mounts of a copy whose process has ended and whose directory `dir` was deleted. It blocks.
+pub fn unmount_lost_copy(dir: &Path) -> io::Result<()> {
+    let layout = Layout::of_dir(dir).ok_or(io::ErrorKind::InvalidInput)?;
+    launch::clear_mounts(&layout)
+}
+
 /// A mounted snapshot. The mount is detached when this value is dropped or the daemon ends. A task that has bound the
 /// directory by then keeps reading it until it exits.
 pub struct MountedSnapshot {

@@ -31,7 +31,7 @@ mod tasks;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use copies::{Copies, Daemon, MountedSnapshot, Settings, end_orphans};
+pub use copies::{Copies, Daemon, MountedSnapshot, Settings, end_orphans, unmount_lost_copy};
 pub use export::export_main;
 pub use process::volume_main;
 pub use superseded::SupersededCopies;

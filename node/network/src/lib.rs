@@ -16,6 +16,7 @@
 //! | Modules | Purpose |
 //! |---|---|
 //! | [`namespace`], `spare_namespace` | The network namespace of a task; keeps one ready |
+//! | `ownerless` | Finds and removes the networks of peers that do not run |
 //! | `removals` | Removes the links of ended tasks between starts |
 //! | [`path`](mod@path) | Chooses between a direct route and VXLAN |
 //! | `fallback`, `ping` | Detects a direct route that the network blocks, and replaces it with VXLAN |
@@ -70,6 +71,7 @@ mod netlink;
 mod nfnetlink;
 mod nft;
 mod overflow;
+mod ownerless;
 mod owners;
 mod packet_settings;
 mod packets;
@@ -118,6 +120,7 @@ pub use dns_port::DNS_PORT;
 use namespace::{Namespace, TaskLink};
 use netlink::{Link, Netlink, Route};
 pub use overflow::host_networks;
+pub use ownerless::OwnerlessNetwork;
 pub use packet_settings::PacketSettings;
 pub use pairs::Findings;
 pub use path::Overlay;

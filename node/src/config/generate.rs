@@ -11,6 +11,7 @@ use super::{EXAMPLES, command};
 const FILES: &[(&str, &str)] = &[
     ("/etc/rialto/rialtod.toml", "The configuration file. The installed copy describes every setting."),
     ("/etc/default/rialtod", "Optional variables for the systemd unit, such as RIALTO_JOIN."),
+    ("/etc/rialto/membership", "Makes the service wait for its data directory. Delete it to start as a new machine."),
     ("/var/lib/rialto", "The data directory."),
     ("/run/rialto/rialto.sock", "The socket of the HTTP API."),
 ];

@@ -34,7 +34,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::config::{Config, LogFormat, ProxySettings, Settings};
+use crate::config::{Config, ExecutorKind, LogFormat, ProxySettings, Settings};
 use crate::signals::Signals;
 
 use context::Context;
@@ -45,10 +45,12 @@ pub use lifecycle::integrity::IntegrityError;
 use lifecycle::join::Joining;
 pub use lifecycle::join_only::join_only;
 use lifecycle::listeners::Listeners;
+pub use lifecycle::membership_file::{await_data_directory, require_data_disk};
 use lifecycle::progress::Progress;
+pub use lifecycle::remains::{end_remains, was_moved};
 pub use lifecycle::restore::{RestoreError, restore};
 pub use lifecycle::shutdown::{end_orphans, orphans};
-use lifecycle::{bootstrap, integrity, join, shutdown, task_range, unmount};
+use lifecycle::{bootstrap, integrity, join, membership_file, remains, shutdown, task_range, unmount};
 use services::floating::{Floating, Parting};
 use services::leases::LeaseManager;
 use warnings::Warnings;
@@ -72,7 +74,7 @@ pub enum PeerError {
     Mesh(#[from] MeshError),
     #[error(
         "data directory {0} has a ledger but no cluster.cbor; restore that file, or move the directory away and \
-             join as a new machine (tasks that are still running continue until the machine reboots)"
+             join as a new machine"
     )]
     NoBelonging(PathBuf),
     #[error(
@@ -141,6 +143,12 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         }
         StartMode::Joiner { identity, .. } => (identity.clone(), None),
     };
+
+    progress.begin("stopping what an earlier peer has left running");
+    let has_task_network = matches!(config.executor, ExecutorKind::Container) && config.task_range.is_some();
+    let former = membership_file::former_data_directory();
+    remains::clear_for_start(data_dir.path(), former, identity.peer(), has_task_network).await;
+
     let mesh =
         mesh::Config { identity: identity.clone(), listen: config.listen, cluster, data: data_dir.path().into() };
     progress.begin("opening the port for other peers");
@@ -170,6 +178,9 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
         rialto_locks_service::bootstrap(data_dir.path(), node_id(&identity.peer().0))?;
         membership.save(data_dir.path())?;
     }
+    if let Err(sentence) = membership_file::remember_membership(&config, membership.cluster) {
+        warnings::warn(&warnings, sentence);
+    }
 
     let ledger = ledger.map_or_else(|| Store::open(&data_dir.file(LEDGER_FILE)), Ok)?;
     let sockets = Sockets {
@@ -187,6 +198,7 @@ pub async fn run_with(settings: Settings, data_dir: DataDir) -> Result<(), PeerE
     progress.begin("loading the ledger, and setting up containers and their network");
     let peer = Peer::start(config, data_dir, identity, membership, ledger, sockets).await?;
     drop(progress);
+    peer.mesh.note_ready();
 
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
     let floating = Floating::start(&peer.cx, settings.address_command.as_deref());

@@ -100,9 +100,14 @@ pub(super) fn clean_up(layout: &Layout, timeout: Duration) -> io::Result<bool> {
         }
     };
     Tasks::of(layout).kill();
-    let snapshots = fs::read_dir(layout.mounts()).into_iter().flatten().flatten().map(|entry| entry.path());
-    snapshots.chain([layout.mount_point()]).try_for_each(|at| frontend::clear(&at))?;
+    clear_mounts(layout)?;
     Ok(true)
+}
+
+/// Unmounts the volume and its snapshots.
+pub(super) fn clear_mounts(layout: &Layout) -> io::Result<()> {
+    let snapshots = fs::read_dir(layout.mounts()).into_iter().flatten().flatten().map(|entry| entry.path());
+    snapshots.chain([layout.mount_point()]).try_for_each(|at| frontend::clear(&at))
 }
 
 /// Asks the kernel for the cgroup of a running process, for callers without [`Settings`].

@@ -137,6 +137,12 @@ impl DataDir {
     }
 }
 
+/// Whether a peer has ever used the directory. Unlike [`DataDir::take`], this creates nothing in an empty mount point.
+#[doc(hidden)]
+pub fn was_used(path: &Path) -> io::Result<bool> {
+    Ok(path.join(LOCK_FILE).try_exists()? || path.join("executor").try_exists()?)
+}
+
 /// Blocks until no process holds the directory's lock.
 pub fn wait_until_free(path: &Path) -> io::Result<()> {
     open_lock(path)?.lock()

@@ -1,10 +1,11 @@
 //! The steps of starting and stopping a peer, in order.
 //!
-//! 1. `data_dir` locks the data directory. `restore` fills it from a backup if that is requested.
+//! 1. `membership_file` waits for the data directory of an installed machine, and `data_dir` locks it.
+//!    `restore` fills it from a backup if that is requested.
 //!    `integrity` verifies and repairs its files.
 //! 2. `bootstrap` decides whether to resume, create or join a cluster, and `join` requests admission.
 //!    `discovery` finds members at the bootstrap addresses. `task_range` settles the range of task addresses.
-//!    `join_only` ends after this step.
+//!    `join_only` ends after this step. `remains` ends what an earlier identity has left running.
 //! 3. `listeners` binds the API, DNS and etcd sockets.
 //! 4. `executor` starts the executor.
 //! 5. `shutdown` announces a restart or stops the tasks, and `unmount` then ends the copies of block volumes.
@@ -20,7 +21,9 @@ pub mod integrity;
 pub mod join;
 pub mod join_only;
 pub mod listeners;
+pub mod membership_file;
 pub mod progress;
+pub mod remains;
 pub mod restore;
 mod service_manager;
 pub mod shutdown;

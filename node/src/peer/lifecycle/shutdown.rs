@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_node_base::background::spawn_blocking;
+use rialto_node_base::identity::{Identity, KEY_FILE};
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor as executor;
@@ -20,6 +21,7 @@ use rialto_protocol::view::{TaskFilter, View};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
+use super::remains;
 use super::service_manager::extend_timeout;
 
 /// How long an announced restart may take before the tasks are replaced.
@@ -87,8 +89,8 @@ async fn rights_returned(handle: &Handle) {
     }
 }
 
-/// Stops the tasks, the copies, the proxy and the tunnel of a data directory that no peer manages. Must be called within a
-/// tokio runtime.
+/// Stops the tasks, the copies, the proxy and the tunnel of a data directory that no peer manages, and removes its task
+/// network. Must be called within a tokio runtime.
 pub async fn end_orphans(data: &Path) -> io::Result<()> {
     rialto_node_proxy::client::end_orphans(data).await;
     end_orphaned_tasks(data).await?;
@@ -97,6 +99,12 @@ pub async fn end_orphans(data: &Path) -> io::Result<()> {
     spawn_blocking(move || rialto_node_block::end_orphans(&copies)).await?;
     // The tasks and the copies may talk to other sites until they end.
     rialto_node_tunnel::client::end_orphans(&data).await;
+
+    let key = std::fs::read(data.join(KEY_FILE)).ok().and_then(|key| <[u8; 32]>::try_from(key).ok());
+    if let Some(key) = key {
+        let id = Identity::from_secret(key).peer().hex();
+        remains::remove_networks(|network| network.belongs_to(&id)).await;
+    }
     Ok(())
 }
 

@@ -5,7 +5,6 @@
 
 mod abandoned;
 mod damage;
-mod orphans;
 
 use std::ffi::OsStr;
 use std::fs;
@@ -78,7 +77,6 @@ pub(super) fn adopt(supervisor: &Arc<Supervisor>) -> io::Result<()> {
         if count > 0 {
             info!(alive = count - ended.len(), ended = ended.len(), "adopted tasks from the previous run");
         }
-        orphans::end(&background).await;
         background.emit(ExecutorEvent::Found).await;
         // Clean up last: it is slow for tasks that wrote a lot, and the cluster is waiting for the exit reports.
         for claim in ended {
@@ -195,7 +193,7 @@ pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies, deadline: Insta
     let same_boot = shim_info.as_ref().is_some_and(|shim_info| boot_id().is_ok_and(|boot| boot == shim_info.boot_id));
     if !same_boot && (shim_info.is_some() || written.is_some()) {
         return written.or_else(|| {
-            let exit = Exit::failed("the machine restarted while the task was running");
+            let exit = Exit::failed(damage::RESTARTED);
             record_exit(dir, &exit);
             Some(exit)
         });
