@@ -489,28 +489,34 @@ on_containers! {
 }
 
 on_containers! {
-    /// This holds whether or not the peer's identity was deleted too.
-    async fn tasks_whose_folder_was_deleted_end_before_others_are_taken(peer) {
-        let peers = peer.prefix.clone();
-        let (tasks, elsewhere) = (peer.data.path().join("executor"), peer.data.path().join("moved"));
-        std::fs::create_dir(&elsewhere).unwrap();
-        for next in ["another", "same"] {
-            peer.prefix = format!("{peers}/same");
+    async fn tasks_of_a_moved_or_deleted_directory_end_unless_a_peer_has_them(peer) {
+        let (data, moved) = (peer.data.path().to_owned(), peer.data.path().join("moved"));
+        std::fs::create_dir(&moved).unwrap();
+        for is_deleted in [false, true] {
             peer.restart().await;
             let claim = peer.start(script("trap 'exit 0' TERM; echo ready; sleep 60 & wait"));
+            peer.running(claim).await;
             peer.line(claim, "ready").await;
             let runs = peer.cgroup_file(claim, "pids", "cgroup.procs");
+
+            std::fs::rename(data.join("executor"), moved.join("executor")).unwrap();
+            assert!(rialto_node::peer::was_moved(&moved));
+            assert!(!rialto_node::peer::end_remains(&data).await.unwrap(), "its peer still runs");
+
             peer.die();
-            let moved = elsewhere.join("executor");
-            std::fs::rename(&tasks, &moved).unwrap();
-            peer.prefix = format!("{peers}/{next}");
-            peer.restart().await;
-            assert!(runs.exists(), "a task whose directory was only moved keeps running, {next}");
-            std::fs::remove_dir_all(&moved).unwrap();
-            peer.restart().await;
-            assert!(!runs.exists(), "{next}");
+            if is_deleted {
+                std::fs::remove_dir_all(moved.join("executor")).unwrap();
+            }
+            assert!(!rialto_node::peer::end_remains(&moved).await.unwrap(), "it is adoptable, or a neighbour's");
+            assert!(runs.exists());
+
+            // The session of the dropped executor closes in the background.
+            while !rialto_node::peer::end_remains(&data).await.unwrap() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            assert!(!runs.exists(), "{is_deleted}");
+            let _ = std::fs::remove_dir_all(moved.join("executor"));
         }
-        peer.prefix = peers;
     }
 }
 
