@@ -3,6 +3,7 @@
 use rialto_protocol::Input;
 use rialto_protocol::model::fitness::Ability;
 use rialto_protocol::model::{AppSpec, Mode, NetworkMode, OnLost, Restart, ServiceSpec};
+use rialto_protocol::view::TaskFilter;
 use rialto_protocol::view::explain::Subject;
 use rialto_sim::foresee::{WhatIf, foresee};
 use rialto_sim::preparation::SLOW_IMAGE;
@@ -87,4 +88,20 @@ fn explanations_and_forecasts_do_not_count_on_an_unfit_machine() {
     let explained = format!("{:?}", cluster.view(cluster.steward("shop")).explain(&Subject::of("shop")).unwrap());
     assert!(explained.contains(&format!("cannot run containers: {REASON}")), "{explained}");
     assert_eq!(cluster.running("shop"), 1);
+}
+
+#[test]
+fn a_global_service_waits_if_no_machine_is_fit() {
+    let mut cluster = TestCluster::new(4, 2);
+    [0, 1].into_iter().for_each(|machine| lack(&mut cluster, machine, Ability::TaskNetwork));
+    cluster.run(2_000);
+    cluster.deploy("logs", vec![("agent", ServiceSpec { mode: Mode::Global, ..service(1, 10) })]);
+    cluster.run(10_000);
+    let states = |cluster: &TestCluster| -> Vec<String> {
+        cluster.view(0).tasks(&TaskFilter::default()).into_iter().map(|row| row.state).collect()
+    };
+    assert_eq!(states(&cluster), ["pending", "pending"]);
+
+    cluster.world.tell(1, Input::Tried { ability: Ability::TaskNetwork, result: Ok(()) });
+    cluster.wait("the task of the fit machine", 30_000, |cluster| states(cluster) == ["running"]);
 }

@@ -64,14 +64,14 @@ pub(in crate::brain) fn machine_slots(
         claims.values().flatten().any(|entry| entry.owner == peer && !entry.claim.state.has_ended())
             || outcomes.any(|outcome| outcome.machine == Some(peer))
     };
-    let fit = |peer: PeerId| {
+    let fit = |peer: PeerId, awaits_cure: bool| {
         let machine = env.state.index().machines.get(&peer)?;
         let fits = match passed_over(env, app, &peer, machine, service, 0) {
             // The machine is briefly unavailable, and its task stays there.
             None | Some(FilterReason::Suspect | FilterReason::Restarting) => true,
             // A machine that has lost an ability keeps the task that it has.
             Some(FilterReason::Unfit(DeclineReason::NoExecutor(_))) => {
-                excluded(env, app, &peer, machine, service, 0).is_none() && has_task(peer)
+                excluded(env, app, &peer, machine, service, 0).is_none() && (awaits_cure || has_task(peer))
             }
             Some(_) => false,
         };
@@ -84,7 +84,15 @@ pub(in crate::brain) fn machine_slots(
         of.filter(|entry| entry.owner == *peer).any(|entry| !entry.claim.state.has_ended())
             || outcome(slot).is_some_and(|outcome| outcome.machine == Some(*peer))
     };
-    global::slots(env.peers.members().live().filter_map(fit), runs)
+    let slots =
+        |awaits_cure: bool| global::slots(env.peers.members().live().filter_map(|peer| fit(peer, awaits_cure)), runs);
+    let of_fit_machines = slots(false);
+    if !of_fit_machines.is_empty() || env.state.index().lacks.is_empty() {
+        return of_fit_machines;
+    }
+
+    // Without any slot, a deploy or a job would succeed although nothing has run.
+    slots(true)
 }
 
 /// The machine that has a slot's own volumes. `None` if it has none yet.
