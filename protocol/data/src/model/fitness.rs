@@ -1,15 +1,5 @@
 //! The abilities that a machine tries out. It has one record for each that it lacks, so a fit machine has none.
 
-use super::Claim;
-
-/// The start of the reason of a claim that its machine gave up for a lack. It is stored in claims, so it must not change.
-pub const GIVEN_UP: &str = "given up because its machine ";
-
-/// Whether a claim's machine gave it up, because it lacks an ability that the task needs to start.
-pub fn was_given_up(claim: &Claim) -> bool {
-    claim.reason.as_deref().is_some_and(|reason| reason.starts_with(GIVEN_UP))
-}
-
 /// Something that a machine must be able to do for some tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]

@@ -286,8 +286,13 @@ pub const MACHINE_FAULT: &str = "its machine could not start it: ";
 /// Whether a machine has given a task back, because it could not start it.
 #[doc(hidden)]
 pub fn is_given_back(claim: &crate::model::Claim) -> bool {
-    claim.state == crate::model::ClaimState::Stopped
-        && claim.reason.as_deref().is_some_and(|reason| reason.starts_with(MACHINE_FAULT))
+    claim.state == crate::model::ClaimState::Stopped && blames_machine(claim)
+}
+
+/// Whether a claim is ending or has ended because its machine could not start the task.
+#[doc(hidden)]
+pub fn blames_machine(claim: &crate::model::Claim) -> bool {
+    claim.reason.as_deref().is_some_and(|reason| reason.starts_with(MACHINE_FAULT))
 }
 
 impl StopReason {

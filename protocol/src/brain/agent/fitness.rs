@@ -1,4 +1,4 @@
-//! Publishes the abilities that this machine lacks, and gives up the claims that cannot start without them.
+//! Publishes the abilities that this machine lacks, and gives back the claims that cannot start without them.
 
 use super::Agent;
 use crate::base::codec::encode;
@@ -6,10 +6,10 @@ use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::rules::Needs;
 use crate::ledger::record::Kind;
-use crate::model::fitness::{Ability, GIVEN_UP};
+use crate::model::fitness::Ability;
 use crate::model::volume_move::bounded_reason;
 use crate::model::{Claim, ClaimState, Guard, OnLost};
-use crate::wire::StopReason;
+use crate::wire::{MACHINE_FAULT, StopReason};
 
 impl Agent {
     /// Records why this machine lacks an ability, or deletes that record. An unchanged result writes nothing.
@@ -22,7 +22,7 @@ impl Agent {
         env.write_and_apply(Kind::LACK, ability.key(), reason.as_ref().map(encode), Urgency::Now);
 
         if reason.is_some() {
-            self.give_up_unstartable(env);
+            self.give_back_unstartable(env);
         } else {
             self.keep_global_room(env);
             self.capacity_freed = true;
@@ -31,7 +31,7 @@ impl Agent {
 
     /// Stops the claims that have not started and need an ability that this machine lacks. A stopped claim is no
     /// failure, so its steward places the task again whatever its restart policy.
-    pub(super) fn give_up_unstartable(&mut self, env: &mut Env) {
+    pub(super) fn give_back_unstartable(&mut self, env: &mut Env) {
         // Until the executor has reported, a claim that seems to be starting may have a running task.
         if !self.found {
             return;
@@ -46,7 +46,7 @@ impl Agent {
                 continue;
             }
             if let Some(lack) = Needs::of_task(spec).unmet_on(env, &me) {
-                stops.push((local.claim.id, format!("{GIVEN_UP}{lack}")));
+                stops.push((local.claim.id, format!("{MACHINE_FAULT}the machine {lack}")));
             }
         }
 
@@ -57,8 +57,8 @@ impl Agent {
     }
 }
 
-/// Completes a claim that was given up for `reason`, and has now ended.
-pub(super) fn end_given_up(env: &Env, claim: &mut Claim, reason: Option<String>) {
+/// Completes a claim that was given back for `reason`, and has now ended.
+pub(super) fn end_given_back(env: &Env, claim: &mut Claim, reason: Option<String>) {
     // The executor only knows that the start was cancelled.
     claim.reason = reason;
 

@@ -45,7 +45,7 @@
 //! - `peaks`: reports the peak use of services to their stewards.
 //! - `oom_kills`: reports the processes of running tasks that the kernel has killed.
 //! - `spare`: estimates the spare capacity, and evicts spare tasks.
-//! - `fitness`: publishes the abilities that this machine lacks, and gives up the claims that need them.
+//! - `fitness`: publishes the abilities that this machine lacks, and gives back the claims that need them.
 //! - `machine`: follows this machine's description and measurements.
 
 mod budget;

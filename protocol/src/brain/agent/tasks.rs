@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::finished::CLEANUP_MS;
-use super::fitness::end_given_up;
+use super::fitness::end_given_back;
 use super::machine::drains;
 use super::required_ports::are_closed_ports_reported;
 use super::{Agent, GANG_HOLD_MS, failed_starts};
@@ -23,9 +23,8 @@ use crate::ledger::record::Kind;
 use crate::ledger::store_op::Local;
 use crate::market::bidder::LocalClaim;
 use crate::model::filesystem::HANGS;
-use crate::model::fitness::was_given_up;
 use crate::model::{Claim, ClaimState, Health, TaskSpec, closed_ports};
-use crate::wire::{MACHINE_FAULT, OVER_DISK_LIMIT, StopReason, is_given_back};
+use crate::wire::{MACHINE_FAULT, OVER_DISK_LIMIT, StopReason, blames_machine, is_given_back};
 
 /// The exit code of a task that ran past its deadline, as in timeout(1).
 const OVERDUE_CODE: i32 = 124;
@@ -126,8 +125,8 @@ impl Agent {
             }
             claim.reason.take_if(|reason| closed_ports::is_description(reason));
             claim.health = Health::None;
-            if was_given_up(&before) {
-                end_given_up(env, claim, before.reason.clone());
+            if blames_machine(&before) {
+                end_given_back(env, claim, before.reason.clone());
             }
         }
         let claim = claim.clone();
@@ -316,7 +315,7 @@ impl Agent {
             self.end(env, &claim);
             self.write_claim(env, &claim, Urgency::Now);
         }
-        self.give_up_unstartable(env);
+        self.give_back_unstartable(env);
         self.capacity_freed = true;
         env.dirty.mark_capacity();
     }

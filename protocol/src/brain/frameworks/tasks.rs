@@ -16,10 +16,9 @@ use crate::brain::steward::Steward;
 use crate::framework::{Cause, Op, Placement, Submission, Task, TaskState, Update};
 use crate::ledger::index::Slots;
 use crate::membership::Loss;
-use crate::model::fitness::was_given_up;
 use crate::model::{Claim, ClaimState};
 use crate::wire::framework::Body;
-use crate::wire::{StopReason, is_given_back};
+use crate::wire::{StopReason, blames_machine};
 
 /// How long a claim of an unknown task may run, in ms. The stream that holds the task may still be in transit.
 const UNKNOWN_MS: u64 = 30_000;
@@ -57,7 +56,7 @@ fn report_of(claim: &Claim, is_killed: bool) -> Option<(TaskState, Option<Cause>
         Some(StopReason::Preempted | StopReason::Draining) if !is_killed => Cause::Preempted,
         Some(StopReason::Duplicate) if !is_killed => Cause::MachineLost,
         // The task is not at fault, so its framework may submit it again.
-        _ if was_given_up(claim) && !is_killed => Cause::MachineLost,
+        _ if blames_machine(claim) && !is_killed => Cause::MachineLost,
         _ => Cause::Killed,
     };
     let (state, cause) = match claim.state {
@@ -70,7 +69,6 @@ fn report_of(claim: &Claim, is_killed: bool) -> Option<(TaskState, Option<Cause>
         // The container disappeared with a restart of its machine.
         ClaimState::Failed if claim.started_at.is_some() => (TaskState::Lost, Cause::MachineLost),
         ClaimState::Failed => (TaskState::Failed, Cause::Failed),
-        ClaimState::Stopped if is_given_back(claim) && !is_killed => (TaskState::Lost, Cause::MachineLost),
         ClaimState::Stopped | ClaimState::Preempted | ClaimState::Superseded => match stop() {
             Cause::Preempted => (TaskState::Preempted, Cause::Preempted),
             Cause::MachineLost => (TaskState::Lost, Cause::MachineLost),
