@@ -1,7 +1,7 @@
 //! The abilities that machines lack, and what follows for users and for the peer's own tasks.
 
 use super::{Finding, View};
-use crate::base::ids::PeerId;
+use crate::base::ids::{ClaimId, PeerId};
 use crate::brain::rules::{Lack, Needs};
 use crate::membership::State;
 use crate::model::fitness::Ability;
@@ -22,6 +22,16 @@ impl View<'_> {
     /// What a machine lacks for a service's tasks, as words that follow the machine's name.
     pub fn lack_for(&self, peer: &PeerId, service: &ServiceSpec) -> Option<String> {
         Needs::of_service(service).unmet_on(&self.brain.env, peer).map(|lack| lack.to_string())
+    }
+
+    /// This machine's live tasks that could not start here again, each with a message about what is missing.
+    pub fn own_unrepeatable_claims(&self) -> Vec<(ClaimId, String)> {
+        let me = self.brain.me();
+        let with_lack = self.brain.bidder().live().filter_map(|local| {
+            let lack = Needs::of_task(local.spec.as_ref()?).unmet_on(&self.brain.env, &me)?;
+            Some((local.claim.id, format!("it {lack}")))
+        });
+        with_lack.collect()
     }
 
     /// Whether this machine does not drain, and has the abilities for a service.

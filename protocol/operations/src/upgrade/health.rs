@@ -32,6 +32,9 @@ pub struct Health {
     running: BTreeSet<String>,
     /// The abilities that the machine lacks, by their keys, each as a message. `None` if the version tries none.
     lacks: Option<BTreeMap<String, String>>,
+    /// The claims whose tasks could not start again, each with the message of the lack.
+    #[serde(skip)]
+    unrepeatable: BTreeMap<String, String>,
     #[serde(skip)]
     failed: BTreeSet<String>,
 }
@@ -45,6 +48,7 @@ impl Health {
         };
         let lacks: BTreeMap<String, String> = view.lacks(&me).into_iter().map(describe).collect();
         let mut health = Self { has_executor: view.has_executor(&me), lacks: Some(lacks), ..Self::default() };
+        health.unrepeatable = view.own_unrepeatable_claims().into_iter().map(|(id, lack)| (id.hex(), lack)).collect();
         health.mount_obstacle = view.mount_obstacle(&me).map(String::from);
         health.can_mount = health.mount_obstacle.is_none();
 
@@ -68,12 +72,13 @@ impl Health {
 
     /// An ability that the machine has had `before`, and lacks now.
     fn new_lack(&self, before: &Self) -> Option<&String> {
-        let had = |key: &str| match &before.lacks {
-            Some(lacks) => !lacks.contains_key(key),
+        match &before.lacks {
+            Some(old) => {
+                self.lacks.iter().flatten().find(|(key, _)| !old.contains_key(*key)).map(|(_, message)| message)
+            }
             // Only its tasks show what a version without trials could do.
-            None => key == Ability::Containers.key() && !before.running.is_empty(),
-        };
-        self.lacks.iter().flatten().find(|(key, _)| had(key)).map(|(_, message)| message)
+            None => before.running.iter().find_map(|claim| self.unrepeatable.get(claim)),
+        }
     }
 
     /// Names something that worked `before` and does not work now.
@@ -124,6 +129,14 @@ mod tests {
         assert_eq!(unfit.regression(&fit).as_deref(), Some("no overlay"));
         assert_eq!(unfit.regression(&unfit), None);
         assert_eq!(unfit.regression(&Health::default()), None);
+    }
+
+    #[test]
+    fn a_lack_that_the_tasks_of_a_version_without_trials_would_meet_is_a_regression() {
+        let after = Health { unrepeatable: [("a".to_string(), "no overlay".to_string())].into(), ..Health::default() };
+        let before = |claim: &str| Health { running: [claim.to_string()].into(), ..Health::default() };
+        assert_eq!(after.regression(&before("a")).as_deref(), Some("no overlay"));
+        assert_eq!(after.regression(&before("b")), None);
     }
 
     #[test]
