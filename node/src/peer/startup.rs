@@ -161,6 +161,9 @@ impl Peer {
         // The brain must get the machine's description before any other input.
         components.introduce_machine(place).await;
         let mut trial = sessions.clone().map(|sessions| services::trials::start(&cx, sessions));
+        if trial.is_none() {
+            let _ = services::trials::clear_lacks(&cx).await;
+        }
 
         // The proxy and the task network. Its trial runs beside the following steps.
         let network_tried = services::network_fitness::start(&cx, components.network.clone());

@@ -67,6 +67,14 @@ pub fn start(cx: &Context, sessions: Sessions) -> FirstTrial {
     first
 }
 
+/// Clears the lacks of an earlier run, for a peer that now runs no containers and would never try them again.
+pub async fn clear_lacks(cx: &Context) -> Result<(), Failure> {
+    for ability in [Ability::Containers, Ability::Layers, Ability::UserNamespaces] {
+        cx.send(Input::Tried { ability, result: Ok(()) }).await?;
+    }
+    Ok(())
+}
+
 struct Trials {
     cx: Context,
     sessions: Sessions,
