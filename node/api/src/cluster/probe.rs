@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::Shared;
+use crate::http::ask_peers::may_have_tasks;
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options};
 use crate::http::forward::{self, CallError};
@@ -124,7 +125,7 @@ impl Candidates {
         let range = own.or(owners.first().map(|(range, _)| *range)).unwrap_or_default();
         let (machines, apart): (Vec<_>, Vec<_>) = owners.into_iter().partition(|(theirs, _)| *theirs == range);
         let others = || rows.iter().filter(|row| !row.this && row.state != "left");
-        let idle = others().filter(|row| row.state == "no-executor");
+        let idle = others().filter(|row| !may_have_tasks(&view, row));
         let idle = listed(idle.map(|row| format!("{} ({})", row.name, row.reason.as_deref().unwrap_or_default())));
         let apart = listed(apart.into_iter().map(|(_, machine)| machine.name));
         let mut unfit = Vec::new();

@@ -43,6 +43,11 @@ pub fn members(view: &View<'_>, is_wanted: impl Fn(&MachineRow) -> bool) -> Vec<
     view.machines().into_iter().filter(is_wanted).filter_map(machine).collect()
 }
 
+/// Whether a machine may have tasks and logs. One whose test container fails is `no-executor` too, but keeps its own.
+pub fn may_have_tasks(view: &View<'_>, row: &MachineRow) -> bool {
+    row.state != "no-executor" || PeerId::from_hex(&row.id).is_some_and(|peer| view.has_executor(&peer))
+}
+
 /// The result of a query. Both lists are in the order of the machines' names.
 pub struct Asked<T> {
     pub answers: Vec<T>,

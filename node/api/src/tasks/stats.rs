@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::Shared;
-use crate::http::ask_peers::{members, read_peers};
+use crate::http::ask_peers::{may_have_tasks, members, read_peers};
 use crate::http::error::Problem;
 use crate::http::extract::{Options, switch};
 use crate::http::forward::encode;
@@ -90,7 +90,7 @@ fn stats_row(task: &TaskId, usage: &Usage, machine: &str) -> StatsRow {
 
 /// Adds the tasks of the other machines. Returns the names of the missing machines.
 async fn add_others(api: &Shared, filter: TaskFilter, stats: &mut Stats) -> Result<Vec<String>, Problem> {
-    let others = api.read(|view| members(&view, |row| !row.this && row.state != "no-executor")).await?;
+    let others = api.read(|view| members(&view, |row| !row.this && may_have_tasks(&view, row))).await?;
     let mut path = "/v1/stats?here=true".to_string();
     for (key, value) in [("app", &filter.app), ("service", &filter.service)] {
         path += &value.as_ref().map(|value| format!("&{key}={}", encode(value))).unwrap_or_default();

@@ -26,7 +26,7 @@ use super::search_here::{QUEUE_MAX, encode_line, search_here};
 use super::store::LogRange;
 use super::{TAIL_MAX, find, unknown_name};
 use crate::Shared;
-use crate::http::ask_peers::{Machine, QUERIES_MAX, members};
+use crate::http::ask_peers::{Machine, QUERIES_MAX, may_have_tasks, members};
 use crate::http::error::Problem;
 use crate::http::extract::{Options, Segment, switch};
 use crate::http::forward::{self, CallError, encode};
@@ -90,7 +90,7 @@ pub async fn search(
     for (key, value) in [("tail", part.tail.map(|tail| tail as u64)), ("since", since), ("until", until)] {
         path += &value.map(|value| format!("&{key}={value}")).unwrap_or_default();
     }
-    let machines = api.read(|view| members(&view, |row| row.state != "no-executor")).await?;
+    let machines = api.read(|view| members(&view, |row| may_have_tasks(&view, row))).await?;
     // A peer that was stopped on purpose is named, but does not make the search fail.
     for stopped in api.read(|view| members(&view, |row| row.state == "left")).await? {
         owners.remove(&stopped.peer);
