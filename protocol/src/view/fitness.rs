@@ -1,5 +1,7 @@
 //! The abilities that machines lack, and what follows for users and for the peer's own tasks.
 
+use std::collections::BTreeSet;
+
 use super::{Finding, View};
 use crate::base::ids::{ClaimId, PeerId};
 use crate::brain::rules::{Lack, Needs};
@@ -52,10 +54,16 @@ impl View<'_> {
         !self.can_run_host_tasks(peer) && self.all_support(PROTOCOL_V6)
     }
 
+    /// One missing piece may cost several abilities. Users hear only of the most basic one.
+    fn distinct_lacks(&self, peer: &PeerId) -> Vec<Lack<'_>> {
+        let mut named = BTreeSet::new();
+        let lacks = self.brain.state().lacks(peer).filter(|(_, reason)| named.insert(*reason));
+        lacks.map(|(ability, reason)| Lack { ability, reason }).collect()
+    }
+
     /// Everything that a machine lacks, in one line.
     pub(super) fn describe_lacks(&self, peer: &PeerId) -> Option<String> {
-        let lacks = self.brain.state().lacks(peer).map(|(ability, reason)| format!("it {}", Lack { ability, reason }));
-        let lacks: Vec<String> = lacks.collect();
+        let lacks: Vec<String> = self.distinct_lacks(peer).iter().map(|lack| format!("it {lack}")).collect();
         (!lacks.is_empty()).then(|| lacks.join("; "))
     }
 
@@ -78,12 +86,12 @@ impl View<'_> {
         })
     }
 
-    /// One finding for each lack. That of a feature which most tasks do without is only a warning.
+    /// One finding for each missing piece. That of a feature which most tasks do without is only a warning.
     pub(super) fn fitness_findings(&self) -> Vec<Finding> {
         let mut all = Vec::new();
         for peer in self.brain.index().lacks.keys().filter(|peer| !self.has_departed(peer)) {
             let name = self.name_of(peer);
-            for (ability, reason) in self.brain.state().lacks(peer) {
+            for Lack { ability, reason } in self.distinct_lacks(peer) {
                 let is_serious = match ability {
                     Ability::UserNamespaces => false,
                     Ability::Separation => self.separates_namespaces(),

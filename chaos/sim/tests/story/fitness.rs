@@ -105,3 +105,12 @@ fn a_global_service_waits_if_no_machine_is_fit() {
     cluster.world.tell(1, Input::Tried { ability: Ability::TaskNetwork, result: Ok(()) });
     cluster.wait("the task of the fit machine", 30_000, |cluster| states(cluster) == ["running"]);
 }
+
+#[test]
+fn a_piece_that_costs_several_abilities_is_named_once() {
+    let mut cluster = TestCluster::new(5, 1);
+    [Ability::Layers, Ability::UserNamespaces].into_iter().for_each(|ability| lack(&mut cluster, 0, ability));
+    let view = cluster.view(0);
+    assert_eq!(view.status().warnings.iter().filter(|warning| warning.contains(REASON)).count(), 1);
+    assert_eq!(view.machines()[0].reason, Some(format!("it cannot run containers from images: {REASON}")));
+}
