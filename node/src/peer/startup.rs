@@ -104,7 +104,8 @@ impl Peer {
         let deps = ExecutorDeps { deadlines: deadlines.clone(), etcd };
         let setup = executor::start(&cx, &config, fetch.clone(), secrets.clone(), deps);
         let (leases, leases_wanted) = LeaseManager::new();
-        let ExecutorSetup { tasks, described, images, logs, network, sessions, is_idle, reports } = setup;
+        let ExecutorSetup { tasks, described, images, logs, network, network_error, sessions, is_idle, reports } =
+            setup;
         services::log_retention::start(&cx, logs.as_ref(), log_retention);
         images.iter().for_each(|images| images.coordinate_with(fetch.clone()));
 
@@ -166,7 +167,7 @@ impl Peer {
         }
 
         // The proxy and the task network. Its trial runs beside the following steps.
-        let network_tried = services::network_fitness::start(&cx, components.network.clone());
+        let network_tried = services::network_fitness::start(&cx, components.network.clone(), network_error);
         let mut bound = listeners.ports();
         bound.proxy.ports = proxy.ports;
         let (proxy, proxy_events) = services::routes::start(&cx, proxy.settings, secrets.clone());

@@ -16,6 +16,11 @@ impl View<'_> {
         self.brain.state().lacks(peer).map(|(ability, reason)| (ability, reason.to_string())).collect()
     }
 
+    /// Why a machine's tasks use the host network, although its settings ask for the task network.
+    pub fn host_network_cause(&self, peer: &PeerId) -> Option<String> {
+        self.brain.state().host_network_cause(peer).map(str::to_owned)
+    }
+
     /// Whether a machine's executor has started, whatever its trials have shown.
     pub fn has_executor(&self, peer: &PeerId) -> bool {
         self.brain.index().machines.get(peer).is_some_and(|machine| !matches!(machine.executor, Executor::None(_)))
@@ -91,21 +96,25 @@ impl View<'_> {
         let mut all = Vec::new();
         for peer in self.brain.index().lacks.keys().filter(|peer| !self.has_departed(peer)) {
             let name = self.name_of(peer);
+            let mut add = |kind: &'static str, action: &str, reason: &str| {
+                let (piece, cure) = reason.split_once("; ").map_or((reason, None), |(piece, cure)| (piece, Some(cure)));
+                let mut finding = Finding::new(kind, None, &name, format!("machine {name} cannot {action}: {piece}"));
+                finding.cure = cure.map(String::from);
+                finding.machine = Some(*peer);
+                finding.is_uncertain = self.brain.members().state(peer) != State::Alive;
+                all.push(finding);
+            };
+
             for Lack { ability, reason } in self.distinct_lacks(peer) {
                 let is_serious = match ability {
                     Ability::UserNamespaces => false,
                     Ability::Separation => self.separates_namespaces(),
                     _ => true,
                 };
-                let kind = if is_serious { Finding::MACHINE_UNFIT } else { Finding::MACHINE_FAULT };
-                let (piece, cure) = reason.split_once("; ").map_or((reason, None), |(piece, cure)| (piece, Some(cure)));
-
-                let mut finding =
-                    Finding::new(kind, None, &name, format!("machine {name} cannot {}: {piece}", ability.action()));
-                finding.cure = cure.map(String::from);
-                finding.machine = Some(*peer);
-                finding.is_uncertain = self.brain.members().state(peer) != State::Alive;
-                all.push(finding);
+                add(if is_serious { Finding::MACHINE_UNFIT } else { Finding::MACHINE_FAULT }, ability.action(), reason);
+            }
+            if let Some(reason) = self.brain.state().host_network_cause(peer) {
+                add(Finding::MACHINE_FAULT, "set up the task network, so tasks use the host network", reason);
             }
         }
         all

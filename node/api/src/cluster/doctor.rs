@@ -91,8 +91,14 @@ async fn fitness(api: &Shared, state: String) -> Result<Fitness, Problem> {
     // The brain has the results before this flag is set.
     let has_tried = api.has_tried.as_ref().map(|has_tried| *has_tried.borrow());
     let me = api.me;
-    let (lacks, lacks_copies) = api.read(move |view| (view.lacks(&me), view.lacks_block_volumes(&me))).await?;
-    Ok(Fitness { state, has_tried, lacks, lacks_copies })
+    api.read(move |view| Fitness {
+        state,
+        has_tried,
+        lacks: view.lacks(&me),
+        lacks_copies: view.lacks_block_volumes(&me),
+        host_network_cause: view.host_network_cause(&me),
+    })
+    .await
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

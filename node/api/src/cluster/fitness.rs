@@ -14,12 +14,14 @@ pub(super) struct Fitness {
     pub lacks: Vec<(Ability, String)>,
     /// Why it cannot store block volumes, if it cannot.
     pub lacks_copies: Option<String>,
+    /// Why its tasks use the host network against its settings, if they do.
+    pub host_network_cause: Option<String>,
 }
 
 impl Fitness {
     /// The check `executor`, and one failed check for each missing piece.
     pub fn checks(self) -> Vec<Check> {
-        let Self { state, has_tried, mut lacks, lacks_copies } = self;
+        let Self { state, has_tried, mut lacks, lacks_copies, host_network_cause } = self;
         // One missing piece may cost several abilities. The most basic one comes first.
         let mut named = std::collections::BTreeSet::new();
         lacks.retain(|(_, reason)| named.insert(reason.clone()));
@@ -36,6 +38,10 @@ impl Fitness {
         for (ability, reason) in lacks {
             checks.push(check(ability.key(), Finding::Failed, format!("cannot {}: {reason}", ability.action())));
         }
+        if let Some(reason) = host_network_cause {
+            let text = format!("cannot set up the task network, so tasks use the host network: {reason}");
+            checks.push(check(Ability::TaskNetwork.key(), Finding::Failed, text));
+        }
         if let Some(reason) = lacks_copies.filter(|_| has_tried.is_some()) {
             checks.push(check("block-volumes", Finding::Failed, format!("cannot store block volumes: {reason}")));
         }
@@ -49,7 +55,8 @@ mod tests {
 
     fn rows(has_tried: Option<bool>, lacks: &[(Ability, &str)], lacks_copies: Option<&str>) -> Vec<String> {
         let lacks = lacks.iter().map(|(ability, reason)| (*ability, reason.to_string())).collect();
-        let fitness = Fitness { state: "alive".into(), has_tried, lacks, lacks_copies: lacks_copies.map(Into::into) };
+        let lacks_copies = lacks_copies.map(Into::into);
+        let fitness = Fitness { state: "alive".into(), has_tried, lacks, lacks_copies, host_network_cause: None };
         fitness.checks().into_iter().map(|check| format!("{} {}: {}", check.result, check.name, check.text)).collect()
     }
 
@@ -61,6 +68,19 @@ mod tests {
             rows(None, &[], Some("it runs no containers")),
             ["ok executor: this machine is alive and only simulates tasks"]
         );
+    }
+
+    #[test]
+    fn an_unintended_host_network_fails() {
+        let fitness = Fitness {
+            state: "alive".into(),
+            has_tried: Some(true),
+            lacks: Vec::new(),
+            lacks_copies: None,
+            host_network_cause: Some("no nft; install it".into()),
+        };
+        let check = fitness.checks().pop().unwrap();
+        assert_eq!((check.name.as_str(), check.result.as_str()), ("task-network", "failed"));
     }
 
     #[test]

@@ -27,10 +27,12 @@ use crate::peer::adapters::task_port::ExecutorPort;
 use crate::peer::context::Context;
 use crate::peer::services::secrets::SecretManager;
 use crate::peer::services::trials::FirstTrial;
-use crate::peer::warnings::{Warnings, warn};
 
 /// Maximum number of executor reports queued for the brain.
 const REPORTS_QUEUED_MAX: usize = 1_024;
+
+/// The task network, if one is configured. An error names the missing piece and then its cure.
+type OpenedNetwork = Result<Option<Network>, String>;
 
 /// The started executor and the handles that the rest of the peer uses.
 pub struct ExecutorSetup {
@@ -42,6 +44,8 @@ pub struct ExecutorSetup {
     pub logs: Option<LogStore>,
     /// Present if tasks have their own addresses.
     pub network: Option<Network>,
+    /// Why tasks use the host network, although the settings ask for the task network.
+    pub network_error: Option<String>,
     /// Returns whether no task is running here.
     pub is_idle: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Present if the machine runs containers.
@@ -68,7 +72,7 @@ pub fn start(
 ) -> ExecutorSetup {
     let (reports_tx, reports) = mpsc::channel(REPORTS_QUEUED_MAX);
     let (executor, described, network) = match config.executor {
-        ExecutorKind::Null => (Executor::null(reports_tx), Described::Null, None),
+        ExecutorKind::Null => (Executor::null(reports_tx), Described::Null, Ok(None)),
         ExecutorKind::Container => match containers(cx, config, fetch, secrets, reports_tx.clone(), deps) {
             Ok((executor, network)) => (executor, Described::Container, network),
             Err(reason) => {
@@ -81,6 +85,7 @@ pub fn start(
                     images: None,
                     logs: None,
                     network: None,
+                    network_error: None,
                     sessions: None,
                     is_idle: Arc::new(|| true),
                     reports,
@@ -96,7 +101,9 @@ pub fn start(
     let looked_at = Arc::downgrade(&executor);
     let is_idle = Arc::new(move || looked_at.upgrade().is_none_or(|executor| executor.is_idle()));
     let tasks = Arc::new(ExecutorPort(executor));
-    ExecutorSetup { tasks, described, images, logs, network, sessions, is_idle, reports }
+    let network_error = network.as_ref().err().cloned();
+    let network = network.ok().flatten();
+    ExecutorSetup { tasks, described, images, logs, network, network_error, sessions, is_idle, reports }
 }
 
 fn containers(
@@ -106,7 +113,7 @@ fn containers(
     secrets: Arc<SecretManager>,
     reports_tx: mpsc::Sender<ExecutorEvent>,
     deps: ExecutorDeps,
-) -> Result<(Executor, Option<Network>), String> {
+) -> Result<(Executor, OpenedNetwork), String> {
     probe()?;
     let logins: Arc<dyn Logins> = secrets.clone();
     let settings = Settings {
@@ -118,7 +125,7 @@ fn containers(
     };
     let images =
         Images::of_peer(&cx.data, settings).map_err(|error| format!("cannot open the image store: {error}"))?;
-    let network = network(config, cx.me, &cx.warnings);
+    let network = network(config, cx.me);
     let (allows, devices) = (config.allow.clone(), config.devices.clone());
     let provisions = HostResources { allows, devices, gpus: config.cdi_gpus.clone(), secrets: Some(secrets) };
     // The socket makes its user an administrator, and the key lets its reader pose as the peer.
@@ -127,7 +134,7 @@ fn containers(
         data: cx.data.clone(),
         prefix: cgroup_prefix(cx.me),
         hide: private.filter_map(|file| exposed_directory(file)).collect(),
-        network: network.clone(),
+        network: network.clone().ok().flatten(),
         provisions,
         remap: config.userns_remap,
         deadlines: deps.deadlines,
@@ -143,21 +150,15 @@ pub fn cgroup_prefix(me: PeerId) -> String {
     format!("{}/{}", parent_cgroup(), &me.hex()[..12])
 }
 
-/// Opens the task network, if it is configured and the host supports it.
-fn network(config: &Config, me: PeerId, warnings: &Warnings) -> Option<Network> {
-    let settings = network::Settings { me, range: config.task_range?, overlay: config.overlay };
-    match Network::open(settings) {
-        Ok(network) => Some(network),
-        Err(error) => {
-            let next_step = "install nftables, run `modprobe nf_tables` and restart the peer, \
-                             or pass --task-range none if this is intended";
-            warn(
-                warnings,
-                format!("cannot set up the task network, so tasks use the host network: {error}; {next_step}"),
-            );
-            None
-        }
-    }
+fn network(config: &Config, me: PeerId) -> OpenedNetwork {
+    const ERROR_CHARS_MAX: usize = 200;
+
+    let Some(range) = config.task_range else { return Ok(None) };
+    Network::open(network::Settings { me, range, overlay: config.overlay }).map(Some).map_err(|error| {
+        let cure = "install nftables, run `modprobe nf_tables` and restart the peer, \
+                    or pass --task-range none if this is intended";
+        format!("{:.ERROR_CHARS_MAX$}; {cure}", error.to_string().replace(';', ","))
+    })
 }
 
 /// Forwards the executor's reports to the brain. `logs` is `None` if the machine keeps none.

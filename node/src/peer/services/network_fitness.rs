@@ -13,11 +13,11 @@ use crate::peer::context::Context;
 /// The pauses between trials while something is missing. A fit machine repeats none.
 const RETRIES: Backoff = Backoff::from_ms(1_000, 20_000);
 
-/// Starts the trial. The channel closes when the brain has its result.
-pub fn start(cx: &Context, network: Option<Network>) -> oneshot::Receiver<()> {
+/// Starts the trial. The channel closes when the brain has its result. `error` says why a configured network is absent.
+pub fn start(cx: &Context, network: Option<Network>, error: Option<String>) -> oneshot::Receiver<()> {
     let (unreported, reported) = oneshot::channel();
-    cx.supervise(Name::NetworkFitness, (network, Some(unreported)), |cx, (network, unreported)| {
-        Box::pin(follow(cx, network.as_ref(), unreported.take()))
+    cx.supervise(Name::NetworkFitness, (network, error, Some(unreported)), |cx, (network, error, unreported)| {
+        Box::pin(follow(cx, network.as_ref(), error.clone(), unreported.take()))
     });
     reported
 }
@@ -25,12 +25,13 @@ pub fn start(cx: &Context, network: Option<Network>) -> oneshot::Receiver<()> {
 async fn follow(
     cx: &Context,
     network: Option<&Network>,
+    error: Option<String>,
     unreported: Option<oneshot::Sender<()>>,
 ) -> Result<(), Failure> {
     let Some(network) = network else {
-        // Tasks use the host network, and the brain keeps namespaces off such a machine. This clears the records of an
-        // earlier run.
-        report(cx, &Lacks::default()).await?;
+        // Tasks use the host network, and the brain keeps namespaces off such a machine. This replaces the records of
+        // an earlier run.
+        report(cx, &Lacks { network: error, separation: None }).await?;
         drop(unreported);
         return std::future::pending().await;
     };

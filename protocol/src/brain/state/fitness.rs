@@ -7,11 +7,11 @@ use super::applied::Applied;
 use super::apply::checked;
 use crate::base::ids::PeerId;
 use crate::brain::context::Context;
-use crate::model::Executor;
 use crate::model::app::NAMESPACE;
 use crate::model::fitness::Ability;
 use crate::model::policy::MACHINE_ADDRESSES;
 use crate::model::volume_move::bounded_reason;
+use crate::model::{Executor, Machine};
 use crate::wire::PROTOCOL_V6;
 
 impl State {
@@ -39,11 +39,10 @@ impl State {
         let recorded = self.index.lacks.get(peer);
         let machine = recorded.and_then(|_| self.index.machines.get(peer));
 
-        // A record is left over if its machine no longer tries the ability: it has returned to a released version, or
-        // its task network has been switched off.
+        // A record does not count if its machine has returned to a released version, which tries nothing, or if the
+        // machine's tasks do without the task network.
         let is_older = machine.is_some_and(|machine| machine.protocol < PROTOCOL_V6);
-        let is_on_host =
-            machine.is_some_and(|machine| machine.network.is_none() && machine.executor == Executor::Container);
+        let is_on_host = machine.is_some_and(|machine| uses_host_network(machine));
         let is_left_over = move |ability: Ability| {
             is_older || is_on_host && matches!(ability, Ability::TaskNetwork | Ability::Separation)
         };
@@ -57,6 +56,13 @@ impl State {
         self.lacks(peer).find(|(lacked, _)| *lacked == ability).map(|(_, reason)| reason)
     }
 
+    /// Why a machine's tasks use the host network, although its settings ask for the task network.
+    pub(crate) fn host_network_cause(&self, peer: &PeerId) -> Option<&str> {
+        let reason = self.index.lacks.get(peer)?.get(&Ability::TaskNetwork)?;
+        let machine = self.index.machines.get(peer)?;
+        (machine.protocol >= PROTOCOL_V6 && uses_host_network(machine)).then_some(reason.as_str())
+    }
+
     /// Whether the task network needs the rules that separate namespaces.
     pub(crate) fn separates_namespaces(&self) -> bool {
         let namespaces = &self.index.namespaces;
@@ -65,4 +71,8 @@ impl State {
             .any(|namespace| namespace.name != NAMESPACE || !namespace.policy.allows(MACHINE_ADDRESSES));
         has_confined || namespaces.records().any(|record| record.namespace.incarnation > 0)
     }
+}
+
+fn uses_host_network(machine: &Machine) -> bool {
+    machine.network.is_none() && machine.executor == Executor::Container
 }
