@@ -8,11 +8,12 @@ use rialto_protocol::base::codec;
 use rialto_protocol::base::ids::{AppId, PeerId};
 use rialto_protocol::event::Description;
 use rialto_protocol::ledger::index::Admission;
-use rialto_protocol::ledger::record::{Kind, Proof, RecordKey, Stored};
+use rialto_protocol::ledger::record::{Kind, Proof, Record, RecordKey, Stored};
 use rialto_protocol::ledger::{ChangeValue, Document};
 use rialto_protocol::model::network::OverflowSetting;
 use rialto_protocol::model::{ClaimState, Guard, Machine as Described, ServiceSpec, TaskSpec};
 use rialto_protocol::view::snapshot::{Snapshot, claims_in};
+use rialto_protocol::wire::PROTOCOL_V6;
 
 use super::{ForeseeError, MACHINES_MAX, NewMachines, SITE_PREFIX, schedules, sites};
 use crate::engine::Driver;
@@ -70,7 +71,8 @@ pub fn restore_world(snapshot: &Snapshot, new_machines: &[NewMachines], seed: u6
     let mut world = World::of(seed, machines, snapshot.cluster);
     world.minority_hold_ms = snapshot.minority_hold_ms;
     world.blocks.voter = oldest(snapshot, &described).and_then(|peer| world.machine_of(&peer));
-    let records: Vec<Arc<Stored>> = snapshot.records.iter().map(|stored| Arc::new(resigned(&world, stored))).collect();
+    let records = snapshot.records.iter().map(|stored| without_old_lack(stored, &described));
+    let records: Vec<Arc<Stored>> = records.map(|stored| Arc::new(resigned(&world, &stored))).collect();
     let mut own: BTreeMap<PeerId, Vec<&Arc<Stored>>> = BTreeMap::new();
     records.iter().for_each(|stored| own.entry(stored.record.owner).or_default().push(stored));
     for at in 0..owners.len() {
@@ -163,6 +165,17 @@ fn fill(
         let images = own.iter().filter(|stored| stored.record.key.kind == Kind::IMAGE && stored.record.value.is_some());
         machine.images = images.map(|stored| stored.record.key.id.to_string()).collect();
     }
+}
+
+/// Deletes a lack of a machine that has returned to a released version. The record no longer counts, but it would here,
+/// where every machine runs this version.
+fn without_old_lack(stored: &Arc<Stored>, described: &BTreeMap<PeerId, Described>) -> Arc<Stored> {
+    let is_older = |peer: &PeerId| described.get(peer).is_some_and(|machine| machine.protocol < PROTOCOL_V6);
+    if stored.record.key.kind != Kind::LACK || !is_older(&stored.record.owner) {
+        return stored.clone();
+    }
+    let tombstone = Record { value: None, ..Record::clone(&stored.record) };
+    Arc::new(Stored::new(Arc::new(tombstone), stored.proof.clone()))
 }
 
 /// Signs a record again with the simulator's signer.
