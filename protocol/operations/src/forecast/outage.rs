@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use rialto_protocol::api::MachineReason;
 use rialto_protocol::base::ids::AppId;
 use rialto_protocol::model::app::NAMESPACE;
+use rialto_protocol::model::fitness::Ability;
 use rialto_protocol::model::shipped::is_shipped;
 use rialto_protocol::view::{ServiceOutlook, Tie, TieKind, View};
 use schemars::JsonSchema;
@@ -40,6 +41,8 @@ pub enum Cause {
     Drain,
     /// The tasks may fit only in some orders of placement, and the cluster is too large to try those.
     Tight,
+    /// Another machine could run the tasks, but it lacks an ability that they need.
+    Unfit,
     /// Any other cause, such as a dependency or a long `lost_after`.
     // serde requires this variant to be last. It keeps its released number, which programs can read with `as`.
     #[serde(other)]
@@ -59,6 +62,7 @@ impl Cause {
             Self::Address => "let a second machine serve the port or hold the address",
             Self::Relay => "add a second machine that the others can dial",
             Self::Drain => "end the drain with `rialto machine undrain`, or add a machine for the copy",
+            Self::Unfit => "repair that machine; `rialto machine ls` shows what each one lacks",
             Self::LocalData | Self::Other => return None,
         })
     }
@@ -132,6 +136,7 @@ impl Outage {
             (Cause::Image, Some(image)) => format!("the only copy of image {image}"),
             (Cause::Image, None) => "the only copy of its shipped files".into(),
             (Cause::Drain, Some(machine)) => format!("its volume's other copy is on {machine}, which is drained"),
+            (Cause::Unfit, Some(lack)) => lack.clone(),
             (Cause::Quorum, _) => "no quorum".into(),
             (Cause::Limit, _) => "its namespace's limit allows no replacement".into(),
             (Cause::Placement, _) => "no other machine meets its placement rules".into(),
@@ -168,7 +173,7 @@ pub fn outages(
             }
             (None, None) if !has_lost_tasks => (later_obstacle(then, now, has_quorum)?, None),
             (None, None) if now.is_guarded && !has_quorum => (Cause::Quorum, None),
-            (None, None) => (cause_of(&refusals(now)), None),
+            (None, None) => cause_and_object(&refusals(now)),
         };
         // A service runs on a drained machine that has its mirror, but a job does not.
         let is_drained = cause == Cause::Placement && now.is_dormant
@@ -194,6 +199,20 @@ fn later_obstacle(then: &ServiceOutlook, now: &ServiceOutlook, has_quorum: bool)
     }
 }
 
+/// Like [`cause_of`], but names a machine that only a lack keeps from the tasks.
+fn cause_and_object(refusals: &[MachineReason]) -> (Cause, Option<String>) {
+    let describe_lack = |reason: &MachineReason| {
+        let action = reason.text.strip_prefix("cannot ")?;
+        let is_lack = Ability::ALL.iter().any(|ability| action.starts_with(ability.action()));
+        let machine = reason.machines.first()?;
+        is_lack.then(|| format!("{machine} {}", reason.text))
+    };
+    match (cause_of(refusals), refusals.iter().find_map(describe_lack)) {
+        (Cause::Placement, Some(lack)) => (Cause::Unfit, Some(lack)),
+        (cause, _) => (cause, None),
+    }
+}
+
 /// The cause that an operator must remove first.
 fn cause_of(refusals: &[MachineReason]) -> Cause {
     let has = |codes: &[&str]| refusals.iter().any(|reason| codes.contains(&reason.code.as_str()));
@@ -207,5 +226,20 @@ fn cause_of(refusals: &[MachineReason]) -> Cause {
         Cause::Placement
     } else {
         Cause::Other
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lack_is_named_with_its_machine_and_cure() {
+        let refusal = |text: &str| {
+            [MachineReason { code: "no-executor".into(), text: text.into(), count: 1, machines: vec!["m2".into()] }]
+        };
+        let lack = "cannot set up the task network: no fib; load it";
+        assert_eq!(cause_and_object(&refusal(lack)), (Cause::Unfit, Some(format!("m2 {lack}"))));
+        assert_eq!(cause_and_object(&refusal("cannot run tasks: not root")), (Cause::Placement, None));
     }
 }
