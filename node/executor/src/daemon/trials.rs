@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use rialto_data::model::Container;
 use rialto_data::model::fitness::Ability;
+use rialto_data::wire::MACHINE_FAULT;
 use rialto_node_base::host::is_disk_full;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::kernel::check_kernel;
@@ -123,7 +124,7 @@ impl Supervisor {
         let _ = cleared.await;
 
         // The same fault must have the same reason each time, or each trial would write to the ledger.
-        outcome(ended, child).await.map_err(|error| error.replace(&name, "trial"))
+        outcome(ended, child).await.map_err(|error| error.replace(&name, "trial").replace(MACHINE_FAULT, ""))
     }
 
     async fn start_trial(&self, dir: &TaskDir, plan: &Plan) -> io::Result<Child> {
