@@ -48,7 +48,8 @@ pub(super) async fn revert(
         for warning in &plan.warnings {
             client.note(format!("warning: {warning}")).await?;
         }
-        let undo = prepare_undo(api, plan, &volume, &mut client).await?;
+        let room = super::room::left_under_limit(api).await?;
+        let undo = prepare_undo(api, plan, &volume, room, &mut client).await?;
         let row = found.row();
         client
             .note(format!("returning volume {} to snapshot {}, taken at {}", row.volume, row.id, row.taken_at))
