@@ -37,6 +37,7 @@
 //! | `departures`, `packets` | Resets the connections to tasks that are gone |
 //! | `ingress` | Generates the rules for published ports |
 //! | `client_address`, `return_probe` | Keeps a client's address on its way to a task on another machine |
+//! | `split_port` | Holds a published port beside a program that has it at some addresses |
 //! | `published_ports`, `tcp_proxy`, `udp_relay` | Holds published ports and proxies traffic that the kernel does not translate |
 //! | `forwarding` | Enables IP forwarding for the traffic of tasks only |
 //! | `dns_port` | Leads the DNS queries of tasks to the peer's port |
@@ -91,6 +92,7 @@ mod rules;
 mod ruleset;
 mod sources;
 mod spare_namespace;
+mod split_port;
 mod stale_flows;
 mod tables;
 mod tcp_proxy;

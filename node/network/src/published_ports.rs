@@ -2,7 +2,7 @@
 //!
 //! The kernel forwards external IPv4 traffic directly to a task. The peer also binds each port, to reserve it and to
 //! proxy the traffic that the kernel does not translate: IPv6 and the host's `localhost`. `tcp_proxy` and `udp_relay`
-//! carry that traffic.
+//! carry that traffic. A port that another program has at some addresses is a [`SplitPort`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,10 +11,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::ops::RangeInclusive;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
+use rialto_data::model::port_report::{MISSING_MAX, PortReport, PortState};
 use rialto_data::model::ports::HostPorts;
 use rialto_node_base::background;
 use tokio::net::UdpSocket;
@@ -22,14 +23,20 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
 use super::departures::Departures;
-use super::ingress::{PortMap, Tasks};
+use super::ingress::{IDLE_PORTS, PortMap, Tasks, chain_of};
 use super::ping::RoundTrip;
+use super::ruleset::Ruleset;
+use super::split_port::{RESOLVER_PORT, SplitPort};
 use super::{DNS_PORT, tcp_proxy, udp_relay};
 
 /// The most concurrent proxied connections or UDP clients per port or range.
 const CLIENTS_MAX: usize = 1_024;
 /// The most ports that the peer holds. Each takes a socket.
 const HELD_MAX: u64 = 32_768;
+/// The most ports of one range that are split.
+const SPLIT_MAX: usize = 64;
+/// No program chooses this address, so a port is taken there only if it is taken at all IPv4 addresses.
+const UNUSED_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 82, 73, 254);
 /// The delay after a failed accept, which usually means that descriptors ran out.
 pub const PAUSE: Duration = Duration::from_millis(100);
 
@@ -59,14 +66,19 @@ pub struct PublishedPorts {
 struct Entry {
     tasks: watch::Sender<Tasks>,
     clients: Arc<Semaphore>,
-    /// The proxy of each bound port. It owns the socket.
+    /// The proxy of each port that has a single socket. It owns the socket.
     proxies: BTreeMap<u16, JoinHandle<()>>,
-    trouble: Option<String>,
+    /// A port stays split, because the other program may only be restarting.
+    split: BTreeMap<u16, SplitPort>,
+    /// The first port that could not be bound, and why.
+    failure: Option<(u16, String)>,
+    /// Whether the ports are published at another machine's address.
+    is_absent: bool,
 }
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        self.proxies.values().for_each(JoinHandle::abort);
+        self.take_proxies().iter().for_each(JoinHandle::abort);
     }
 }
 
@@ -91,9 +103,10 @@ impl PublishedPorts {
     pub async fn open(&mut self, wanted: &PortMap, own: &[IpAddr]) {
         let unwanted: Vec<HostPorts> = self.open.keys().filter(|ports| !wanted.contains_key(ports)).cloned().collect();
         for mut entry in unwanted.iter().filter_map(|ports| self.open.remove(ports)) {
-            entry.proxies.values().for_each(JoinHandle::abort);
+            let proxies = entry.take_proxies();
+            proxies.iter().for_each(JoinHandle::abort);
             // Wait until the sockets are closed, because another entry may want their ports.
-            for proxy in std::mem::take(&mut entry.proxies).into_values() {
+            for proxy in proxies {
                 let _ = proxy.await;
             }
         }
@@ -102,7 +115,9 @@ impl PublishedPorts {
                 tasks: watch::Sender::new(Tasks::new()),
                 clients: Arc::new(Semaphore::new(CLIENTS_MAX)),
                 proxies: BTreeMap::new(),
-                trouble: None,
+                split: BTreeMap::new(),
+                failure: None,
+                is_absent: false,
             });
             entry.tasks.send_if_modified(|held| std::mem::replace(held, tasks.clone()) != *tasks);
         }
@@ -115,32 +130,41 @@ impl PublishedPorts {
         let mut budget = Budget::new(self.held_max, &self.open);
         for (ports, entry) in self.open.iter_mut().filter(|(ports, entry)| !entry.is_complete(ports)) {
             let mut failed = None;
+            entry.is_absent = false;
             let is_floating = matches!(ports.ip, Some(IpAddr::V4(ip)) if self.floating.contains(&ip));
             for number in ports.numbers() {
                 if entry.proxies.contains_key(&number) {
                     continue;
                 }
-                let (tasks, clients) = (entry.tasks.subscribe(), entry.clients.clone());
-                let backends =
-                    Backends { tasks, offset: number - ports.first, clients, round_trip: self.round_trip.clone() };
-                let start = |()| serve(ports, number, own, is_floating, backends, &self.departures);
-                match budget.check(ports, number).and_then(start) {
-                    Ok(proxy) => {
-                        budget.count(ports, number);
-                        entry.proxies.insert(number, proxy);
+                let bound = budget
+                    .check(ports, number)
+                    .and_then(|()| entry.bind(ports, number, own, is_floating, &self.round_trip, &self.departures));
+                match bound {
+                    Ok(()) => budget.count(ports, number),
+                    Err(error) if ports.ip.is_some() && lacks_address(&error) => {
+                        entry.is_absent = true;
+                        break;
                     }
-                    // The address belongs to another machine.
-                    Err(error) if ports.ip.is_some() && lacks_address(&error) => break,
                     Err(error) => failed = failed.or(Some((number, error))),
                 }
             }
-            entry.trouble = failed.map(|(number, error)| match ports.following {
-                0 => format!("cannot listen on published port {ports} on this machine: {error}"),
-                _ => {
-                    let missing = ports.numbers().len() - entry.proxies.len();
-                    format!("cannot listen on {missing} of the published ports {ports} on this machine; port {number}: {error}")
+            entry.failure = failed.map(|(number, error)| (number, describe(&error, number)));
+        }
+    }
+
+    /// Keeps the rules of the published ports away from the addresses that stay with other programs.
+    pub fn add_rules(&self, rules: &mut Ruleset) {
+        for (ports, entry) in &self.open {
+            for (number, split) in &entry.split {
+                for ip in split.ceded.keys().filter(|ip| ip.is_ipv4()) {
+                    let matched = format!("ip daddr {ip} {} dport {number}", ports.protocol);
+                    if let Some(chain) = rules.chains.get_mut(&chain_of(ports)) {
+                        chain.insert(0, format!("{matched} accept"));
+                    } else if let Some(chain) = rules.chains.get_mut(IDLE_PORTS) {
+                        chain.insert(0, format!("{matched} return"));
+                    }
                 }
-            });
+            }
         }
     }
 
@@ -150,6 +174,9 @@ impl PublishedPorts {
         let is_at = |ip: IpAddr| ip.is_unspecified() || listener.ip().is_unspecified() || ip == *listener.ip();
         for (_, entry) in self.open.iter_mut().filter(|(ports, _)| !is_udp(ports) && ports.ip.is_none_or(is_at)) {
             entry.proxies.remove(&listener.port()).iter().for_each(JoinHandle::abort);
+            if let Some(split) = entry.split.remove(&listener.port()) {
+                split.proxies.values().for_each(JoinHandle::abort);
+            }
         }
     }
 
@@ -161,7 +188,7 @@ impl PublishedPorts {
                 held.insert(ports.clone());
                 continue;
             }
-            let numbers: Vec<u16> = entry.proxies.keys().copied().collect();
+            let numbers: Vec<u16> = ports.numbers().filter(|number| entry.holds(*number)).collect();
             for run in numbers.chunk_by(|one, next| one + 1 == *next) {
                 let mut part = ports.clone();
                 (part.first, part.following) = (run[0], (run.len() - 1) as u16);
@@ -171,15 +198,112 @@ impl PublishedPorts {
         held
     }
 
-    /// Returns a warning for each port or range that could not be bound.
+    /// Returns a warning for each port or range that could not be bound, or not at all addresses.
     pub fn troubles(&self) -> Vec<String> {
-        self.open.values().filter_map(|entry| entry.trouble.clone()).collect()
+        let mut troubles = Vec::new();
+        for (ports, entry) in &self.open {
+            if let Some(reason) = entry.report(ports).reason {
+                troubles.push(format!("cannot listen on published port {ports} on this machine: {reason}"));
+            }
+        }
+        troubles
+    }
+
+    /// Returns the state of each port or range.
+    pub fn reports(&self) -> BTreeMap<HostPorts, PortReport> {
+        self.open.iter().map(|(ports, entry)| (ports.clone(), entry.report(ports))).collect()
     }
 }
 
 impl Entry {
+    /// Whether nothing is left to try. A split port follows the machine's addresses, so it is never complete.
     fn is_complete(&self, ports: &HostPorts) -> bool {
         self.proxies.len() == ports.numbers().len()
+    }
+
+    fn holds(&self, number: u16) -> bool {
+        self.proxies.contains_key(&number) || self.split.get(&number).is_some_and(|split| !split.proxies.is_empty())
+    }
+
+    fn take_proxies(&mut self) -> Vec<JoinHandle<()>> {
+        let split = std::mem::take(&mut self.split).into_values().flat_map(|split| split.proxies.into_values());
+        std::mem::take(&mut self.proxies).into_values().chain(split).collect()
+    }
+
+    /// Binds one of `ports` and starts its proxy.
+    fn bind(
+        &mut self,
+        ports: &HostPorts,
+        number: u16,
+        own: &[IpAddr],
+        is_floating: bool,
+        round_trip: &RoundTrip,
+        departures: &Departures,
+    ) -> io::Result<()> {
+        let kind = if is_udp(ports) { SockType::Datagram } else { SockType::Stream };
+        let backends = Backends {
+            tasks: self.tasks.subscribe(),
+            offset: number - ports.first,
+            clients: self.clients.clone(),
+            round_trip: round_trip.clone(),
+        };
+        let start = |socket: OwnedFd| serve(kind, socket, backends.clone(), departures);
+        let bind_at = |ip: IpAddr| bind(kind, (ip, number).into(), Sharing::None, true);
+
+        if !self.split.contains_key(&number) {
+            let socket = match (ports.ip, number) {
+                (Some(ip), _) if is_floating => bind(kind, (ip, number).into(), Sharing::Floating, true),
+                (Some(ip), _) => bind_at(ip),
+                (None, DNS_PORT) => bind_shared_with_dns(kind, DNS_PORT, own),
+                // The host's resolver may be down at this moment, so its port is always split.
+                (None, RESOLVER_PORT) => Err(io::ErrorKind::AddrInUse.into()),
+                (None, _) => bind_all(kind, number, Sharing::None),
+            };
+            let error = match socket {
+                Ok(socket) => {
+                    self.proxies.insert(number, start(socket)?);
+                    return Ok(());
+                }
+                Err(error) => error,
+            };
+
+            let can_split = match ports.ip {
+                Some(ip) => number == RESOLVER_PORT && ip.is_loopback(),
+                None => number != DNS_PORT && !own.is_empty() && !is_taken(&bind_at(UNUSED_ADDRESS.into())),
+            };
+            if error.kind() != io::ErrorKind::AddrInUse || !can_split || self.split.len() >= SPLIT_MAX {
+                return Err(error);
+            }
+        }
+
+        let addresses = if ports.ip.is_some() { ports.ip.as_slice() } else { own };
+        let split = self.split.entry(number).or_default();
+        split.update(number, addresses, Instant::now(), bind_at, start);
+        if split.proxies.is_empty() { Err(io::ErrorKind::AddrInUse.into()) } else { Ok(()) }
+    }
+
+    fn report(&self, ports: &HostPorts) -> PortReport {
+        if self.is_absent {
+            return PortReport { state: PortState::Absent, ..PortReport::default() };
+        }
+
+        if let Some((number, error)) = &self.failure {
+            let mut missing: Vec<u16> = ports.numbers().filter(|number| !self.holds(*number)).collect();
+            let reason = match ports.following {
+                0 => error.clone(),
+                _ => format!("{} of the ports are missing; port {number}: {error}", missing.len()),
+            };
+            missing.truncate(MISSING_MAX);
+            return PortReport { state: PortState::Blocked, reason: Some(reason), missing, ceded: Vec::new() };
+        }
+
+        let mut report = PortReport { state: PortState::Bound, ..PortReport::default() };
+        if let Some((number, split)) = self.split.iter().find(|(_, split)| !split.ceded.is_empty()) {
+            report.ceded = split.ceded.keys().copied().collect();
+            let places: Vec<String> = report.ceded.iter().map(|ip| SocketAddr::new(*ip, *number).to_string()).collect();
+            report.reason = Some(format!("another program keeps {}", places.join(", ")));
+        }
+        report
     }
 }
 
@@ -231,22 +355,19 @@ fn is_udp(ports: &HostPorts) -> bool {
     ports.protocol == "udp"
 }
 
-/// Binds one of `ports` and starts its proxy.
-fn serve(
-    ports: &HostPorts,
-    number: u16,
-    own: &[IpAddr],
-    is_floating: bool,
-    backends: Backends,
-    departures: &Departures,
-) -> io::Result<JoinHandle<()>> {
-    let kind = if is_udp(ports) { SockType::Datagram } else { SockType::Stream };
-    let socket = match (ports.ip, number) {
-        (Some(ip), _) if is_floating => bind(kind, (ip, number).into(), Sharing::Floating, true),
-        (Some(ip), _) => bind(kind, (ip, number).into(), Sharing::None, true),
-        (None, DNS_PORT) => bind_shared_with_dns(kind, DNS_PORT, own),
-        (None, _) => bind_all(kind, number, Sharing::None),
-    }?;
+fn is_taken(bound: &io::Result<OwnedFd>) -> bool {
+    bound.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+}
+
+fn describe(error: &io::Error, number: u16) -> String {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => format!("it is in use by the program that `ss -anptu sport = {number}` shows"),
+        _ => error.to_string(),
+    }
+}
+
+/// Starts the proxy of a bound socket.
+fn serve(kind: SockType, socket: OwnedFd, backends: Backends, departures: &Departures) -> io::Result<JoinHandle<()>> {
     Ok(match kind {
         SockType::Datagram => background::spawn(udp_relay::proxy(UdpSocket::from_std(socket.into())?, backends)),
         _ => background::spawn(tcp_proxy::proxy(socket.into(), backends, departures.clone())),
@@ -267,11 +388,7 @@ enum Sharing {
 /// Sharing would also split the traffic with any other program on that port. It therefore fails if the port is taken at
 /// one of the `own` addresses.
 fn bind_shared_with_dns(kind: SockType, number: u16, own: &[IpAddr]) -> io::Result<OwnedFd> {
-    let is_taken = |ip: &IpAddr| {
-        let alone = bind(kind, (*ip, number).into(), Sharing::None, true);
-        alone.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
-    };
-    if own.iter().any(is_taken) {
+    if own.iter().any(|ip| is_taken(&bind(kind, (*ip, number).into(), Sharing::None, true))) {
         return Err(io::ErrorKind::AddrInUse.into());
     }
     bind_all(kind, number, Sharing::Port)
@@ -345,6 +462,23 @@ mod tests {
         assert!(published_ports.troubles().is_empty());
         published_ports.open(&PortMap::new(), &[]).await;
         assert!(published_ports.held().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_program_at_one_address_keeps_only_that_address() {
+        let [theirs, ours] = [[127, 0, 0, 2], [127, 0, 0, 3]].map(IpAddr::from);
+        let program = TcpListener::bind((theirs, 0)).await.unwrap();
+        let number = program.local_addr().unwrap().port();
+        let ports = HostPorts::one(number, "tcp");
+        let mut published_ports = PublishedPorts::new(Departures::default(), RoundTrip::default());
+        published_ports.open(&BTreeMap::from([(ports.clone(), Tasks::new())]), &[theirs, ours]).await;
+        assert_eq!(published_ports.held(), BTreeSet::from([ports.clone()]));
+        assert_eq!(published_ports.reports()[&ports].ceded, [theirs]);
+
+        let mut rules = Ruleset::default();
+        rules.chains.insert(chain_of(&ports), vec!["dnat".into()]);
+        published_ports.add_rules(&mut rules);
+        assert_eq!(rules.chains[&chain_of(&ports)][0], format!("ip daddr 127.0.0.2 tcp dport {number} accept"));
     }
 
     #[tokio::test]

@@ -11,6 +11,7 @@ use rialto_data::base::ids::PeerId;
 use rialto_data::model::desired_network::Pair;
 use rialto_data::model::desired_network::Tenancy;
 use rialto_data::model::desired_network::{AppNet, Machines};
+use rialto_data::model::port_report::PortReport;
 use rialto_data::model::ports::HostPorts;
 use rialto_data::model::{Ranges, Subnet};
 use rialto_node_base::background::spawn_blocking;
@@ -161,6 +162,7 @@ impl Reconciler {
             separation,
         };
         let mut content = rules::rules(&desired);
+        self.published_ports.add_rules(&mut content);
         self.encryption().add_rules(&desired, &mut content);
         self.client_addresses.add_rules(&desired, machines, &mut content);
         self.ufw.add_rules(&mut content);
@@ -187,6 +189,12 @@ impl Reconciler {
         self.network.0.local_net.send_if_modified(|ready| std::mem::replace(ready, self.local_net) != self.local_net);
         self.network.0.probes.set_loaded(apps, &desired_ports, &held);
         reached.and(restored)
+    }
+
+    /// Returns the state of each published port after the last update.
+    #[doc(hidden)]
+    pub fn port_reports(&self) -> BTreeMap<HostPorts, PortReport> {
+        self.published_ports.reports()
     }
 
     /// Sets the mode of each pair for the next update. `machines` must come from the same view, and gets the addresses

@@ -1,5 +1,6 @@
 //! The judge of deploys, rollbacks, restarts and scaling. It is a pure function of the ledger and its [`Timers`].
 //!
+//! - `ports`: whether the machines have bound the published ports.
 //! - `service`: the state of one service that a change concerns.
 //! - `warnings`: what is wrong although a change has succeeded.
 //! - `wording`: the causes of failures, as users read them.
@@ -10,12 +11,15 @@
 //! - Only a scaling may succeed with tasks of other revisions. It then names the service as unproven.
 //! - An open change names what it waits for. It has a deadline, unless it waits for a user, a rollout or a running job.
 
+mod ports;
 mod service;
 mod warnings;
 mod wording;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use self::ports::PortCensus;
+use self::ports::{Ports, judge_ports};
 use self::service::{Service, Status};
 pub(crate) use self::warnings::port_warnings;
 use super::graph;
@@ -25,6 +29,7 @@ use crate::ledger::Document;
 use crate::ledger::index::Slots;
 use crate::ledger::results::{End, Ending, Request, Target};
 use crate::membership::State;
+use crate::model::ports::HostPorts;
 use crate::model::rollout::Progress;
 use crate::model::{Condition, RolloutCommand, ServiceSpec};
 
@@ -32,6 +37,8 @@ use crate::model::{Condition, RolloutCommand, ServiceSpec};
 const LISTED_MAX: usize = 20;
 /// The maximum length of a reason, in characters. A note that did not fit in a record would be written again forever.
 const REASON_CHARS_MAX: usize = 8_000;
+/// The interval between looks at the reports on ports, which wake nobody, in ms.
+const PORTS_POLL_MS: u64 = 100;
 
 /// What the judge needs to know besides an app's document.
 pub(crate) trait Facts {
@@ -44,6 +51,8 @@ pub(crate) trait Facts {
     fn state(&self, machine: &PeerId) -> State;
     /// The present time on a machine's own clock, in ms since the Unix epoch.
     fn clock(&self, machine: &PeerId) -> u64;
+    /// The reports on published ports. `hosts` are the machines of ports in host mode.
+    fn port_census(&self, ports: &HostPorts, hosts: Option<&BTreeSet<PeerId>>) -> PortCensus;
     /// The first rollback that a steward has made after this place in the history.
     fn automatic_rollback(&self, after: u64) -> Option<String>;
 }
@@ -73,6 +82,8 @@ pub(crate) struct Timers {
     mark: usize,
     /// The time from which the progress deadline runs. `None` while it is suspended.
     mark_ms: Option<u64>,
+    /// Since when the change has waited for nothing but its ports.
+    ports_ms: Option<u64>,
 }
 
 impl Timers {
@@ -191,6 +202,7 @@ fn replacement(case: &Case<'_>, facts: &dyn Facts) -> Option<End> {
 
 fn judge_services(case: &Case<'_>, facts: &dyn Facts, timers: &mut Timers) -> Verdict {
     let is_first = timers.began_ms.is_none();
+    let ports_ms = timers.ports_ms.take().unwrap_or(case.now_ms);
     let watched_ms = case.now_ms.saturating_sub(*timers.began_ms.get_or_insert(case.now_ms));
     let mut look = Look {
         now_ms: case.now_ms,
@@ -274,6 +286,19 @@ fn judge_services(case: &Case<'_>, facts: &dyn Facts, timers: &mut Timers) -> Ve
     }
     if let Some(reason) = underway {
         return Verdict::Open(Waiting { reason, look_ms, ..Waiting::default() });
+    }
+
+    // A paused rollout may have no task with the new ports yet.
+    if waiting.paused.is_empty() {
+        timers.ports_ms = Some(ports_ms);
+        match judge_ports(case, facts, look.age_ms, case.now_ms.saturating_sub(ports_ms)) {
+            Ports::Open(warnings) => success.warnings.extend(warnings),
+            Ports::Closed(end) => return Verdict::Ended(end),
+            Ports::Awaited(reason) => {
+                let look_ms = Some(case.now_ms + PORTS_POLL_MS);
+                return Verdict::Open(Waiting { reason, look_ms, ..Waiting::default() });
+            }
+        }
     }
 
     let app = &case.document.app.name;

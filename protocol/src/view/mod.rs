@@ -64,6 +64,7 @@ mod overview;
 mod paths;
 mod places;
 mod pool_demand;
+mod port_reports;
 mod port_warnings;
 pub mod proxies;
 mod reach;

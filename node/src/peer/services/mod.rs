@@ -9,6 +9,7 @@
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
+//! - `port_reports` reports which published ports the machine could bind, as a part of `task_network`.
 //! - `tunnel` runs the tunnel, keeps its table up to date, and publishes its key.
 //! - `place` reports the machine's network segments, and which members have dialled it.
 //! - `flaps` delays the reports of addresses while a link flaps.
@@ -52,6 +53,7 @@ pub mod log_retention;
 pub mod overflow;
 mod permits;
 pub mod place;
+mod port_reports;
 mod registers;
 mod rights;
 pub mod routes;

@@ -24,6 +24,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::addresses::over_ipv4;
+use super::port_reports::PortReports;
 use crate::peer::context::Context;
 
 /// Interval between checks for the changes that the kernel does not report.
@@ -161,6 +162,7 @@ async fn follow(cx: &Context, network: &Network, listeners: Listeners, etcd: Opt
     let mut pace = Pace::full();
 
     let mut desired = Desired::new(listeners);
+    let mut port_reports = PortReports::default();
     let mut scope = Scope::Everything;
     // Whether only a change of the brain's view has followed a successful update. Most such changes leave the network alone.
     let mut is_settled = false;
@@ -175,6 +177,7 @@ async fn follow(cx: &Context, network: &Network, listeners: Listeners, etcd: Opt
         };
         let has_tunnel = tunnel.borrow().is_wanted || tunnel.borrow().announcement.is_some();
         let mut reading = cx.watch(move |view| read_network(view, only.as_ref(), is_tick, has_tunnel)).await?;
+        let must_review_ports = is_tick || reading.cluster.is_some();
         is_tick = false;
         let withdrawn = std::mem::take(&mut reading.withdrawals);
 
@@ -194,6 +197,9 @@ async fn follow(cx: &Context, network: &Network, listeners: Listeners, etcd: Opt
         // After a failure, the machines of these tasks stop them when their wait ends.
         if applied.is_ok() && !withdrawn.is_empty() {
             confirm(cx, withdrawn).await;
+        }
+        if !is_settled {
+            port_reports.update(cx, reconciler.port_reports(), &desired.apps, must_review_ports).await?;
         }
 
         is_settled = false;

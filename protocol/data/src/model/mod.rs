@@ -6,6 +6,7 @@
 //! - Resources: [`resources`], [`gpus`], [`network`], [`ports`], [`volume`], [`filesystem`],
 //!   [`host_namespace`], [`images`], [`shipped`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`], [`access`], [`pool`] and [`disk_use`].
+//! - Whether a machine could bind a published port: `port_report`.
 //! - Docker compatibility: [`metadata`] and `docker_socket`.
 //! - Networks of a service: [`attachment`]. The rules for names: [`names`].
 //! - The volumes, names and addresses of single replicas: `replica` and `template`.
@@ -88,6 +89,8 @@ pub mod place;
 pub mod placement;
 pub mod policy;
 pub mod pool;
+#[doc(hidden)]
+pub mod port_report;
 pub mod port_variable;
 pub mod ports;
 pub mod protection;

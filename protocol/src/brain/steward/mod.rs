@@ -30,6 +30,7 @@
 //! - `migration`: moves a running task to another machine.
 //! - `status`: records outcomes and pending services in the ledger.
 //! - `results`: judges the open changes of an app, and records their ends.
+//! - `port_census`: collects the machines' reports on a published port.
 //! - `runs`: selects the finished single runs to remove, and postpones their outcomes under load.
 //! - `explain`: reports the reasons for placement decisions.
 //! - `timings`: the durations of auctions and of waits for placement.
@@ -54,6 +55,7 @@ mod migration;
 mod pacing;
 mod penalties;
 mod plan;
+mod port_census;
 mod prepare;
 mod quota;
 mod reconcile;
@@ -113,6 +115,7 @@ pub(super) use frameworks::is_new_steward;
 pub(crate) use holds::NoHold;
 pub(super) use migration::relocate;
 pub(crate) use plan::{blocking_dependency, shown_slots};
+pub(crate) use port_census::port_witnesses;
 pub(crate) use resize::recommended_size;
 pub(crate) use results::{judge_change, recorded_end};
 pub(super) use service_state::{begin_schedule, service_for_rollback};

@@ -1,8 +1,9 @@
 //! Judges the open changes of an app after each reconciliation, and records their ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::{Conditions, blocking_dependency};
+use super::port_census::port_census;
 use super::service_state::ServiceState;
 use super::{Steward, StewardedApp};
 use crate::base::codec::encode;
@@ -20,8 +21,9 @@ use crate::ledger::results::{End, Note, Request};
 use crate::membership::State;
 use crate::model::ServiceSpec;
 use crate::model::change::ChangeKind;
+use crate::model::ports::HostPorts;
 use crate::model::rollout::Progress;
-use crate::steward::judge::{Case, Facts, Timers, Verdict, Waiting, judge};
+use crate::steward::judge::{Case, Facts, PortCensus, Timers, Verdict, Waiting, judge};
 
 /// The maximum number of ends in one note, so that it fits in a record.
 const ENDS_MAX: usize = 8;
@@ -164,6 +166,10 @@ impl Facts for Ledger<'_> {
     fn clock(&self, machine: &PeerId) -> u64 {
         let report = self.env.state.index().vitals.get(machine).filter(|_| *machine != self.env.cx.me());
         report.map_or(self.now.wall, |report| report.wall(self.now.ms))
+    }
+
+    fn port_census(&self, ports: &HostPorts, hosts: Option<&BTreeSet<PeerId>>) -> PortCensus {
+        port_census(self.env, ports, hosts)
     }
 
     fn automatic_rollback(&self, after: u64) -> Option<String> {

@@ -6,6 +6,7 @@ use crate::base::ids::AppId;
 use crate::ledger::index::ClaimEntry;
 use crate::ledger::results::{Fields, Note};
 use crate::model::health::{HealthCheck, HealthTest};
+use crate::model::port_report::{PortReport, PortState};
 use crate::model::rollout::Phase;
 use crate::model::{AppSpec, Claim, ClaimState, Health, PortSpec, Restart, RolloutRequest};
 
@@ -19,6 +20,7 @@ struct Scene {
     claims: Slots,
     none: Slots,
     progress: Option<Progress>,
+    census: PortCensus,
     now_ms: u64,
 }
 
@@ -47,6 +49,10 @@ impl Facts for Scene {
         ASKED + self.now_ms
     }
 
+    fn port_census(&self, _: &HostPorts, _: Option<&BTreeSet<PeerId>>) -> PortCensus {
+        self.census.clone()
+    }
+
     fn automatic_rollback(&self, _: u64) -> Option<String> {
         Some("back".into())
     }
@@ -62,7 +68,15 @@ impl Scene {
         let mut document = Document::new(AppId { namespace: "default".into(), name: "shop".into(), generation: 1 });
         document.spec = Arc::new(AppSpec { services: BTreeMap::from([("web".to_string(), web)]), single_run: false });
         document.revisions = Arc::new(BTreeMap::from([("web".to_string(), 2)]));
-        Self { document, request, claims: Slots::new(), none: Slots::new(), progress: None, now_ms: 0 }
+        Self {
+            document,
+            request,
+            claims: Slots::new(),
+            none: Slots::new(),
+            progress: None,
+            census: PortCensus::default(),
+            now_ms: 0,
+        }
     }
 
     fn web(&mut self) -> &mut ServiceSpec {
@@ -333,4 +347,44 @@ fn an_earlier_task_may_have_become_ready_just_now() {
     };
     assert_eq!(aged(10_000).waiting(0, &mut Timers::default()).look_ms, Some(5_000));
     assert_eq!(aged(600_000).end(0, &mut Timers::default()).ending, Ending::Succeeded);
+}
+
+/// A scene whose task is stable at 5 s, and whose port 53 `m1` cannot bind.
+fn with_blocked_port(timers: &mut Timers) -> Scene {
+    let mut scene = Scene::new(Restart::Always);
+    scene.web().ports = vec![PortSpec { container: 53, host: Some(53), protocol: "udp".into(), ..PortSpec::default() }];
+    let blocked = PortReport { reason: Some("in use".into()), missing: vec![53], ..PortReport::default() };
+    scene.census.reports.push(("m1".into(), blocked));
+    scene.set(1, 2, ClaimState::Running, None);
+    scene.waiting(0, timers);
+    scene
+}
+
+#[test]
+fn a_new_port_fails_the_change_only_if_no_machine_can_bind_it() {
+    let timers = &mut Timers::default();
+    let mut scene = with_blocked_port(timers);
+    let end = scene.end(5_000, timers);
+    assert_eq!(end.ending, Ending::Failed);
+    assert!(end.reason.unwrap().starts_with("no machine can bind port 53/udp of shop.web: on m1: in use"));
+
+    scene.census.unknown.push("older".into());
+    let end = scene.end(5_000, timers);
+    assert_eq!(end.ending, Ending::Succeeded);
+    assert_eq!(end.warnings[1], "it is not known whether port 53/udp of shop.web is open on older");
+
+    scene.census.unknown.clear();
+    scene.census.reports.push(("m2".into(), PortReport { state: PortState::Bound, ..PortReport::default() }));
+    let end = scene.end(5_000, timers);
+    assert_eq!(end.ending, Ending::Succeeded);
+    assert_eq!(end.warnings, ["cannot bind port 53/udp of shop.web on m1: in use"]);
+}
+
+#[test]
+fn a_silent_machine_does_not_confirm_a_port() {
+    let timers = &mut Timers::default();
+    let mut scene = with_blocked_port(timers);
+    scene.census.awaited.push("m2".into());
+    assert!(scene.waiting(5_000, timers).look_ms.is_some());
+    assert_eq!(scene.end(35_000, timers).ending, Ending::Failed);
 }
