@@ -191,3 +191,32 @@ fn ports_keep_their_host_address_and_reset_connections_to_a_dead_machine() {
     }
     assert!(is_refused(lab.machine(0), (service, 80)));
 }
+
+#[test]
+fn port_53_is_published_beside_a_resolver_and_a_deploy_reports_taken_ports() {
+    if !require_lab() {
+        return;
+    }
+    let mut lab = Lab::new(2).expect("machines");
+    lab.found_with(2).expect("a cluster");
+    let (first, second) = (lab.machine(0), lab.machine(1));
+    let hold = |machine: &Machine, at: &'static str| machine.within(|| UdpSocket::bind(at)).unwrap().unwrap();
+    let deploy = |app: &str, port: u16| {
+        let text = ECHO.split("    ports:").next().unwrap().to_owned()
+            + &format!("    ports: ['{port}:12000/udp']\n    healthcheck: {{test: [CMD, 'true'], interval: 1s}}\n");
+        first.cli(&["deploy", "--app", app, "-f", &app_file(&lab, app, &text).to_string_lossy()]).unwrap()
+    };
+
+    let _servers = [hold(second, "0.0.0.0:53"), hold(first, "0.0.0.0:5300"), hold(second, "0.0.0.0:5300")];
+    let stub = hold(first, "127.0.0.53:53");
+    let deployed = deploy("names", 53).ok().unwrap();
+    assert!(deployed.stderr.contains("cannot bind port 53/udp of names.echo on m2:"), "{}", deployed.stderr);
+    assert!(ask(&hold(second, "0.0.0.0:0"), (first.address(), 53).into()).ends_with(" 12000"));
+
+    // The second deploy makes the peer try its ports again while the resolver is down.
+    drop(stub);
+    let refused = deploy("taken", 5300);
+    assert_ne!(refused.code, 0);
+    assert!(refused.stderr.contains("no machine can bind port 5300/udp"), "{}", refused.stderr);
+    hold(first, "127.0.0.53:53");
+}
