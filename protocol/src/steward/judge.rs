@@ -293,7 +293,7 @@ fn judge_services(case: &Case<'_>, facts: &dyn Facts, timers: &mut Timers) -> Ve
         timers.ports_ms = Some(ports_ms);
         match judge_ports(case, facts, look.age_ms, case.now_ms.saturating_sub(ports_ms)) {
             Ports::Open(warnings) => success.warnings.extend(warnings),
-            Ports::Closed(end) => return Verdict::Ended(end),
+            Ports::Closed(end) => return Verdict::Ended(*end),
             Ports::Awaited(reason) => {
                 let look_ms = Some(case.now_ms + PORTS_POLL_MS);
                 return Verdict::Open(Waiting { reason, look_ms, ..Waiting::default() });

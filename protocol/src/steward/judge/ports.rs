@@ -76,7 +76,7 @@ pub(super) enum Ports {
     /// The change may succeed, with these warnings.
     Open(Vec<String>),
     Awaited(String),
-    Closed(End),
+    Closed(Box<End>),
 }
 
 /// `age_ms` is the time since the change, and `ready_ms` the time since its tasks became ready.
@@ -114,7 +114,7 @@ pub(super) fn judge_ports(case: &Case<'_>, facts: &dyn Facts, age_ms: u64, ready
             if is_waiting {
                 awaited.get_or_insert_with(|| format!("waiting for the machines to bind {subject}"));
             } else if is_doomed {
-                return Ports::Closed(failed(name, failure(&subject, &census)));
+                return Ports::Closed(Box::new(failed(name, failure(&subject, &census))));
             } else {
                 warnings.extend(warnings_of(&subject, &census));
             }
