@@ -50,6 +50,11 @@ fn timed_three_voters_serve_etcdctl_at_every_peer_and_survive_a_leader_failure()
     }
     assert!(etcdctl(&lab, 3, &["lock", "l", "true"]).status.success());
 
+    // The non-voter reports the group, and not its own empty replica.
+    let outsider = (0..4).find(|at| !group.voters.iter().any(|name| name == lab.machine(*at).name())).unwrap();
+    let seen = reported(&lab, outsider).unwrap();
+    assert!(seen.quorum && !seen.votes && seen.keys > 0 && seen.voters.len() == 3, "{seen:?}");
+
     let leader = lab.index_of(&group.leader.unwrap()).unwrap();
     let other = (0..4).find(|at| *at != leader).unwrap();
     lab.machine_mut(leader).kill_peer();
@@ -63,6 +68,14 @@ fn timed_three_voters_serve_etcdctl_at_every_peer_and_survive_a_leader_failure()
 
     let refused = lab.machine(other).cli(&["locks", "force-new-group"]).unwrap();
     assert_eq!(refused.code, 4, "{refused:?}");
+
+    // Without any voter, it still names them.
+    for at in (0..4).filter(|at| ![leader, outsider].contains(at)) {
+        lab.machine_mut(at).kill_peer();
+    }
+    let alone = lab.machine(outsider).done(&["locks", "voters"]).unwrap();
+    assert!(alone.stderr.contains("no voter answers"), "{alone:?}");
+    assert!(group.voters.iter().all(|name| alone.stdout.contains(name)), "{alone:?}");
 }
 
 /// A running child process and its output.

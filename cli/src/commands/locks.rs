@@ -1,6 +1,7 @@
 //! `rialto locks`: inspects and repairs locks and the lock group.
 
 use rialto_client::Client;
+use rialto_operations::gathered::Gathered;
 use rialto_protocol::api::{self, LockEntry, LockQueue};
 use serde::Serialize;
 
@@ -10,17 +11,25 @@ use crate::listing::{self, Listing};
 use crate::output::{Output, report};
 use crate::{human, prompt, table};
 
+const UNAVAILABLE: &str = "locks are unavailable: too few voters are reachable";
+
 pub async fn locks(client: &Client, out: Output, locks: Locks) -> Result<(), Failure> {
     match locks {
         Locks::Run(_) => unreachable!("`dispatch` runs it, because it has an exit code of its own"),
         Locks::Status => {
-            let group = client.locks().await?.data;
-            out.data(&group, || shown(&group))
+            let group = group(client).await?;
+            out.data(
+                &group,
+                || if group.unanswered.is_empty() { shown(&group.found) } else { remembered(&group.found) },
+            )
         }
         Locks::Voters => {
-            let group = client.locks().await?.data;
+            let Gathered { found: group, unanswered, .. } = group(client).await?;
+            if !unanswered.is_empty() {
+                report("warning: no voter answers; these are the voters that this peer last knew of");
+            }
             let voters = Voters { leader: group.leader.clone(), voters: group.voters.clone(), quorum: group.quorum };
-            out.data(&voters, || voters_shown(&group))
+            out.data(&Gathered::new(voters, unanswered), || voters_shown(&group))
         }
         Locks::Ls { all_namespaces } => list(client, out, all_namespaces).await,
         Locks::Show { name } => {
@@ -59,6 +68,16 @@ pub async fn locks(client: &Client, out: Output, locks: Locks) -> Result<(), Fai
             Ok(())
         }
     }
+}
+
+async fn group(client: &Client) -> Result<Gathered<api::Locks>, Failure> {
+    let group = client.locks_gathered().await?.data;
+    // Up to protocol 5, a peer outside the group describes its own empty replica.
+    if group.found.voters.is_empty() {
+        let message = "this peer is not in the lock group, and its version does not ask the voters";
+        return Err(Failure::new(Exit::Failed, message).hint("run this on another machine, such as the oldest"));
+    }
+    Ok(group)
 }
 
 fn who(place: &LockEntry) -> String {
@@ -111,19 +130,26 @@ struct Voters {
 }
 
 fn shown(group: &api::Locks) -> String {
-    let can = match (group.quorum, group.voters.is_empty()) {
-        (true, _) => "locks are available",
-        (false, true) => "this peer is not a member of the lock group; query another peer, such as the oldest",
-        (false, false) => "locks are unavailable: too few voters are reachable",
-    };
+    let can = if group.quorum { "locks are available" } else { UNAVAILABLE };
     let leader = group.leader.as_deref().unwrap_or("none");
     let voters = human::count(group.voters.len() as u64, "voter");
+    format!("{can}\n{voters}, leader {leader} (term {}, epoch {})\n{}\n", group.term, group.epoch, store(group))
+}
+
+/// Describes the group at a peer that no voter has answered.
+fn remembered(group: &api::Locks) -> String {
+    // A replica that was never in the group has seen no election.
+    let copy = match group.term {
+        0 => "this peer has no copy of the lock store".into(),
+        _ => format!("this peer's copy of the lock store has {}", store(group)),
+    };
+    format!("{UNAVAILABLE}\nno voter answers; this peer last knew of {}\n{copy}\n", group.voters.join(", "))
+}
+
+fn store(group: &api::Locks) -> String {
     let keys = human::count(group.keys, "key");
     let leases = human::count(group.leases, "lease");
-    format!(
-        "{can}\n{voters}, leader {leader} (term {}, epoch {})\n{keys} in {} bytes, {leases}, revision {}\n",
-        group.term, group.epoch, group.bytes, group.revision
-    )
+    format!("{keys} in {} bytes, {leases}, revision {}", group.bytes, group.revision)
 }
 
 fn voters_shown(group: &api::Locks) -> String {
@@ -175,8 +201,9 @@ mod tests {
         let text = shown(&group);
         assert!(text.starts_with("locks are available\n3 voters, leader m1 (term 3, epoch 1)\n1 key"), "{text}");
         assert!(voters_shown(&group).contains("leads"));
-        assert!(shown(&api::Locks::default()).contains("not a member"));
         let lost = api::Locks { leader: None, quorum: false, ..group };
         assert!(shown(&lost).contains("locks are unavailable"));
+        assert!(remembered(&lost).contains("last knew of m1, m2, m3\nthis peer's copy of the lock store has 1 key"));
+        assert!(remembered(&api::Locks { term: 0, ..lost }).ends_with("no copy of the lock store\n"));
     }
 }

@@ -1,6 +1,7 @@
 //! The calls for locks, elections and the lock group.
 
 use hyper::Method;
+use rialto_operations::gathered::Gathered;
 use rialto_protocol::api::{
     Envelope, LockEntry, LockEntryBody, LockLine, LockQueue, LockQueues, LockSession, LockSessionBody, Locks,
 };
@@ -10,8 +11,13 @@ use crate::transport::Call;
 use crate::{Client, Error, Lines};
 
 impl Client {
-    /// Returns the peer's view of the lock group (`GET /v1/locks`).
+    /// Returns the state of the lock group (`GET /v1/locks`).
     pub async fn locks(&self) -> Result<Envelope<Locks>, Error> {
+        self.call_json(Call::get("/v1/locks")).await
+    }
+
+    /// Like [`Client::locks`]. If no voter has answered, it names them, and the rest is what the peer last knew.
+    pub async fn locks_gathered(&self) -> Result<Envelope<Gathered<Locks>>, Error> {
         self.call_json(Call::get("/v1/locks")).await
     }
 

@@ -142,6 +142,7 @@ function lockGroup(signal) {
         "Locks and strict singletons wait for a majority of the voters.",
         "Other tasks are still scheduled.",
       ),
+    !!group.unanswered?.length && notice("warn", "No voter answers.", "These are the last that this peer knew of."),
     facts([
       ["State", group.quorum ? badge("has a quorum", "ok") : badge("no quorum", "bad")],
       ["Leader", group.leader ?? "None"],

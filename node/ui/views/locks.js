@@ -75,6 +75,8 @@ export function locks({ root, signal }) {
         "This peer cannot reach a majority of the voters.",
         "Locks, elections and strict singletons wait, and all other scheduling continues. Bring the voters back.",
       ),
+    !!group.unanswered?.length &&
+      notice("warn", "No voter answers.", "The voters and the numbers below are only what this peer last knew."),
     h(
       "div",
       { class: "stats" },

@@ -1,8 +1,10 @@
 //! The interfaces through which workers and the API reach the other parts of the peer.
 
+use std::io;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use rialto_locks::KeySpace;
 use rialto_node_driver::events::{EVENTS_MAX, EventLog, LoggedEvent};
 use rialto_protocol::api::EventRow;
 use rialto_protocol::base::ids::{InvitationId, PeerId};
@@ -11,6 +13,8 @@ use rialto_protocol::effect::{Note, RequestError};
 use rialto_protocol::model::access::Scope;
 use rialto_protocol::rights::{RightsRequest, RightsResponse};
 use tokio::sync::watch;
+
+use crate::http::forward::Duplex;
 
 /// Encrypts and stores secrets.
 ///
@@ -34,6 +38,16 @@ pub trait SecretStore: Send + Sync + 'static {
 pub trait Voters: Send + Sync + 'static {
     /// Returns the voters that can be found, which may be none.
     fn find(&self) -> BoxFuture<'_, Vec<PeerId>>;
+
+    /// Returns the replica IDs from the last search that found voters. They may be out of date.
+    fn last_found(&self) -> Vec<u64> {
+        Vec::new()
+    }
+
+    /// Connects to a voter's etcd API for one key space.
+    fn open_etcd(&self, _voter: PeerId, _space: KeySpace) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
+        Box::pin(async { Err(io::Error::other("no voter is known")) })
+    }
 
     /// Sends a request about the rights under a hard limit to a voter. An error is a message for users.
     fn rights(&self, _request: RightsRequest) -> BoxFuture<'_, Result<RightsResponse, String>> {

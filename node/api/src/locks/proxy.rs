@@ -46,6 +46,5 @@ async fn over(api: &Shared, request: Request) -> Result<Response, Problem> {
         }
     }
     let message = format!("no voter of the lock group can be reached: {why}");
-    Err(Problem::new(ErrorCode::Unreachable, message)
-        .hint("list the voters by running `rialto locks status` on another peer"))
+    Err(Problem::new(ErrorCode::Unreachable, message).hint("list the voters with `rialto locks voters`"))
 }

@@ -573,7 +573,11 @@ fn lock_routes() -> Section {
         in time. A queue is a lock or an election. Joining a queue under `_rialto/`, and using, \
         renewing or ending a singleton's session, is [denied](programs/locks.md#keys-that-rialto-uses).";
     let routes = vec![
-        get("/v1/locks", ANY_USER, locks::status).about("Get the state of the lock group."),
+        get("/v1/locks", ANY_USER, locks::status::read).for_peers().about(
+            "Get the state of the lock group. A peer that does not vote asks the voters. If none answers, it reports \
+             no quorum and its own copy of the store, and `unanswered` has the voters that it last knew of. If it \
+             knows of none, the code is `unreachable`.",
+        ),
         post("/v1/locks/force-new-group", CLUSTER, locks::force).about(
             "Start a new lock group from this peer's state. See [Recovering from quorum \
              loss](programs/locks.md#recovering-from-quorum-loss).",

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use rialto_locks::voters::{Candidate, PeerStatus, SETTLED_MS_MIN};
 use rialto_locks::{KeySpace, RequestError, node_id};
 use rialto_locks_service::{Group, LogError, Settings, Slot, Transport, start};
-use rialto_node_api::Voters;
+use rialto_node_api::{Duplex, Voters};
 use rialto_node_base::background;
 use rialto_node_base::identity::random;
 use rialto_node_driver::handle::Handle;
@@ -412,6 +412,20 @@ pub struct VoterFinder(pub Option<Locks>);
 impl Voters for VoterFinder {
     fn rights(&self, request: RightsRequest) -> BoxFuture<'_, Result<RightsResponse, String>> {
         Box::pin(async move { self.0.as_ref().ok_or("this peer's replica has failed")?.rights_request(request).await })
+    }
+
+    fn last_found(&self) -> Vec<u64> {
+        self.0.as_ref().map(Locks::cached_voters).unwrap_or_default()
+    }
+
+    fn open_etcd(&self, voter: PeerId, space: KeySpace) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
+        Box::pin(async move {
+            let locks = self.0.as_ref().ok_or_else(|| io::Error::other("this peer's replica has failed"))?;
+            let mut stream = locks.mesh.open_locks(voter).await.map_err(io::Error::other)?;
+            stream.write_all(&preamble(&space)).await?;
+            stream.write_all(&[CLIENT]).await?;
+            Ok(Box::new(stream) as Box<dyn Duplex>)
+        })
     }
 
     fn find(&self) -> BoxFuture<'_, Vec<PeerId>> {

@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use super::ErrorBody;
 
-/// The response of `GET /v1/locks`: the state of the lock group at the responding peer.
+/// The response of `GET /v1/locks`: the state of the lock group, as a voter reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Locks {
     /// The leader's machine, if one is known.
     pub leader: Option<String>,
-    /// The voters' machines. The list is empty at a peer that is not in the group.
+    /// The voters' machines.
     pub voters: Vec<String>,
     /// The machines that replicate the log in order to become voters.
     pub learners: Vec<String>,

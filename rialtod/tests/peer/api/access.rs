@@ -112,7 +112,7 @@ const EXPECTED: &str = "
     POST   /v1/invitations                    cluster
     DELETE /v1/invitations/{invitation}       cluster
     GET    /v1/ledger                         cluster
-    GET    /v1/locks                          user
+    GET    /v1/locks                          user     peer
     POST   /v1/locks/force-new-group          cluster
     GET    /v1/locks/queues                   viewer   peer
     GET    /v1/locks/queues/{name}            viewer   peer
