@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use rialto_client::{Client, Error};
+use rialto_operations::gathered::Gathered;
 use rialto_protocol::api::{CountedTasks, Envelope, ErrorCode, MachineRow, Stats, StatsRow, TaskRow};
 use rialto_protocol::model::options::Tier;
 use serde::Serialize;
@@ -84,7 +85,7 @@ impl Snapshot {
 }
 
 /// The responses for one namespace.
-type Responses = (Option<String>, Envelope<CountedTasks>, Envelope<Stats>);
+type Responses = (Option<String>, Envelope<CountedTasks>, Envelope<Gathered<Stats>>);
 
 /// Takes snapshots, and computes rates from consecutive ones.
 pub struct Sampler<'a> {
@@ -104,8 +105,12 @@ impl<'a> Sampler<'a> {
         let mut snapshot = Snapshot { as_of: machines.as_of, ..Snapshot::default() };
         let mut current: BTreeMap<String, StatsRow> = BTreeMap::new();
         for (namespace, tasks, stats) in responses {
-            snapshot.warnings.extend(stats.data.remarks);
-            current.extend(stats.data.stats.into_iter().map(|row| (row.claim.clone(), row)));
+            let Gathered { found, unanswered, .. } = stats.data;
+            if !unanswered.is_empty() {
+                snapshot.warnings.push(format!("the use lacks the tasks of {}", unanswered.join(", ")));
+            }
+            snapshot.warnings.extend(found.remarks);
+            current.extend(found.stats.into_iter().map(|row| (row.claim.clone(), row)));
             let CountedTasks { list, restarts, spare, .. } = tasks.data;
             let restarts = restarts.unwrap_or_else(|| earlier_attempts(&list.tasks));
             for row in list.tasks.into_iter().filter(|row| LIVE_STATES.contains(&row.state.as_str())) {
@@ -145,7 +150,7 @@ impl<'a> Sampler<'a> {
         let client = namespace.iter().fold(self.client.clone(), |client, name| client.with_namespace(name));
         let whole = self.options.name.as_deref();
         let (app, service) = whole.map(Name::of).map_or((None, None), |name| (Some(name.app), name.service));
-        let (tasks, stats) = tokio::try_join!(client.counted_tasks(whole, false), client.stats(app, service))?;
+        let (tasks, stats) = tokio::try_join!(client.counted_tasks(whole, false), client.stats_gathered(app, service))?;
         Ok((namespace, tasks, stats))
     }
 }
