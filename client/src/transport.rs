@@ -3,8 +3,8 @@
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -92,6 +92,7 @@ pub struct Client {
     /// The index of the endpoint to try first.
     first: Arc<AtomicUsize>,
     idle: Arc<IdleConnections>,
+    minority: Arc<Mutex<Option<(u32, u32)>>>,
 }
 
 impl Client {
@@ -105,6 +106,7 @@ impl Client {
             trust: None,
             first: Arc::default(),
             idle: Arc::default(),
+            minority: Arc::default(),
         }
     }
 
@@ -150,7 +152,18 @@ impl Client {
     /// Sends a request to the first reachable peer and parses its JSON response.
     pub(crate) async fn call_json<T: DeserializeOwned>(&self, call: Call) -> Result<T, Error> {
         let (peer, response) = self.open(call).await?;
+        let minority = response.headers().get("rialto-minority").and_then(|value| {
+            let (alive, known) = value.to_str().ok()?.split_once('/')?;
+            alive.parse().ok().zip(known.parse().ok())
+        });
+        *self.minority.lock().unwrap_or_else(PoisonError::into_inner) = minority;
         read(&peer, response).await
+    }
+
+    /// The numbers of machines that are alive and known, if the last response was a read at a peer without a majority.
+    #[doc(hidden)]
+    pub fn minority(&self) -> Option<(u32, u32)> {
+        *self.minority.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a request to the first reachable peer, and returns that peer's address and the raw body.

@@ -76,6 +76,12 @@ fn timed_three_voters_serve_etcdctl_at_every_peer_and_survive_a_leader_failure()
     let alone = lab.machine(outsider).done(&["locks", "voters"]).unwrap();
     assert!(alone.stderr.contains("no voter answers"), "{alone:?}");
     assert!(group.voters.iter().all(|name| alone.stdout.contains(name)), "{alone:?}");
+
+    let warns = || match lab.machine(outsider).done(&["app", "ls"]) {
+        Ok(listed) if listed.stderr.contains("reaches only 1 of 4 machines") => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    until("a warning about the partial view", TIMEOUT, warns).unwrap();
 }
 
 /// A running child process and its output.

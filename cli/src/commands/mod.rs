@@ -138,6 +138,9 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
 
 async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Result<Exit, Failure> {
     project::complete_names(&client, &mut command).await?;
+    // These show the missing machines themselves.
+    let shows_machines =
+        matches!(command, CliCommand::Status(_) | CliCommand::Machine(_) | CliCommand::Top(_) | CliCommand::Locks(_));
     match command {
         CliCommand::Run(run) => return run::run(&client, out, *run).await,
         CliCommand::Deploy(deploy) => {
@@ -226,6 +229,11 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Ui(ui) => ui::ui(&client, out, ui).await?,
         CliCommand::Version(_) => version::version(&client, out).await?,
         CliCommand::Completion(_) | CliCommand::Man(_) | CliCommand::Context(_) => {}
+    }
+    if !shows_machines && let Some((alive, known)) = client.minority() {
+        crate::output::report(format!(
+            "warning: this peer reaches only {alive} of {known} machines, so it may lack the changes of the others"
+        ));
     }
     Ok(Exit::Done)
 }

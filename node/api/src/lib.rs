@@ -296,8 +296,12 @@ impl std::ops::Deref for Api {
 impl Api {
     /// Wraps data that is already known in a response.
     async fn answer_with<T: Send + Serialize + 'static>(&self, data: T) -> Result<Json<Envelope<T>>, Problem> {
-        let seen = self.handle.read(|brain, now| (now.wall, brain.view(now).members_seen()));
-        let (as_of, members_seen) = seen.await.ok_or_else(Problem::going_down)?;
+        let seen = self.handle.read(|brain, now| {
+            let view = brain.view(now);
+            (now.wall, view.members_seen(), view.members_known())
+        });
+        let (as_of, members_seen, members_known) = seen.await.ok_or_else(Problem::going_down)?;
+        http::minority::note(members_seen, members_known);
         Ok(Json(Envelope { as_of, members_seen, data }))
     }
 }
@@ -446,6 +450,7 @@ fn routes_with_middleware(api: Arc<Api>) -> Router {
         .layer(from_fn_with_state(authorizer, http::authorize::authorize))
         .layer(from_fn_with_state(api.clone(), http::stamp::stamp))
         .with_state(api)
+        .layer(from_fn(http::minority::mark))
         .layer(from_fn_with_state((authenticator, validity), http::auth::authenticate))
         .layer(from_fn_with_state(audit, audit::requests::record))
         .layer(from_fn_with_state(requests, metrics::measure))

@@ -16,6 +16,7 @@ use rialto_protocol::view::View;
 
 use super::http::caller::Caller;
 use super::http::error::Problem;
+use super::http::minority;
 use super::pools::exhausted;
 use super::tasks::watch::Watcher;
 use super::{Api, Shared};
@@ -70,9 +71,13 @@ impl Shared {
         let answer = self.handle.read(move |brain, now| {
             let _permit = permit;
             let view = brain.view(now).in_namespace(&caller.scope.namespace);
-            read(view).map(|data| Envelope { as_of: now.wall, members_seen: view.members_seen(), data })
+            read(view).map(|data| {
+                (Envelope { as_of: now.wall, members_seen: view.members_seen(), data }, view.members_known())
+            })
         });
-        answer.await.unwrap_or_else(|| Err(Problem::going_down())).map(Json)
+        let (envelope, members_known) = answer.await.ok_or_else(Problem::going_down)??;
+        minority::note(envelope.members_seen, members_known);
+        Ok(Json(envelope))
     }
 
     /// Sends a request to the brain in the caller's name and waits for the reply.

@@ -188,6 +188,11 @@ impl View<'_> {
         self.brain.members().live_count() as u32
     }
 
+    /// The number of members, including those that are down.
+    pub fn members_known(&self) -> u32 {
+        self.brain.members().known_count() as u32
+    }
+
     /// Whether a task has finished, according to the document or to a claim that is not recorded there yet. `revision`
     /// is the service's revision.
     pub(crate) fn is_finished(&self, document: &Document, service: &str, revision: u64, slot: &str) -> bool {

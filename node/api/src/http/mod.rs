@@ -17,6 +17,7 @@ pub mod connection;
 pub mod extract;
 pub mod lifetime;
 pub mod listeners;
+pub mod minority;
 pub mod ndjson;
 pub mod precedence;
 pub mod principal;
