@@ -11,6 +11,7 @@
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
 //! - `network_fitness` tries the task network, and reports what it lacks.
+//! - `port_reports` reports which published ports the machine could bind, as a part of `task_network`.
 //! - `tunnel` runs the tunnel, keeps its table up to date, and publishes its key.
 //! - `place` reports the machine's network segments, and which members have dialled it.
 //! - `flaps` delays the reports of addresses while a link flaps.
@@ -55,6 +56,7 @@ pub mod network_fitness;
 pub mod overflow;
 mod permits;
 pub mod place;
+mod port_reports;
 mod registers;
 mod rights;
 pub mod routes;
