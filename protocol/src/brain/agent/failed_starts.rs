@@ -5,7 +5,7 @@
 
 use crate::brain::env::Env;
 use crate::ledger::index::ClaimEntry;
-use crate::model::{Claim, ClaimState};
+use crate::model::{Claim, ClaimState, Guard};
 use crate::wire::{MACHINE_FAULT, PROTOCOL_V6, is_given_back};
 
 /// How often in a row one machine gives the same task back. A machine with a lasting fault stops bidding much sooner,
@@ -13,8 +13,13 @@ use crate::wire::{MACHINE_FAULT, PROTOCOL_V6, is_given_back};
 const GIVEN_BACK_MAX: usize = 10;
 
 /// The final state of a claim whose task has failed for `reason`.
-pub(super) fn state_after(env: &Env, claim: &Claim, reason: &str) -> ClaimState {
+pub(super) fn state_after(env: &Env, claim: &Claim, guard: Option<Guard>, reason: &str) -> ClaimState {
     if !reason.starts_with(MACHINE_FAULT) || claim.started_at.is_some() {
+        return ClaimState::Failed;
+    }
+
+    // The lock group grants no second start. The next claim would fail too, and hide the cause.
+    if guard == Some(Guard::Once) && claim.fence.is_some() {
         return ClaimState::Failed;
     }
 
@@ -65,5 +70,13 @@ mod tests {
             assert_eq!(fail(&mut brain, attempt, None, &fault), ClaimState::Stopped);
         }
         assert_eq!(fail(&mut brain, 100, None, &fault), ClaimState::Failed);
+    }
+
+    #[test]
+    fn a_run_that_the_lock_group_has_assigned_for_good_is_not_given_back() {
+        let brain = founder();
+        let claim = Claim { fence: Some(1), ..Claim::default() };
+        let state = |guard| state_after(&brain.env, &claim, Some(guard), MACHINE_FAULT);
+        assert_eq!([Guard::Once, Guard::Lease].map(state), [ClaimState::Failed, ClaimState::Stopped]);
     }
 }

@@ -308,7 +308,8 @@ impl Agent {
             if state <= ClaimState::Starting && !may_have_run && is_confirmed && mine.spec.is_some() {
                 let missing = if may_start { "its rights under a hard limit" } else { "one of its volumes" };
                 let reason = format!("{MACHINE_FAULT}after a restart, the peer lacked {missing}");
-                mine.claim.state = failed_starts::state_after(env, &mine.claim, &reason);
+                let guard = mine.spec.as_ref().and_then(|spec| spec.guard);
+                mine.claim.state = failed_starts::state_after(env, &mine.claim, guard, &reason);
                 mine.claim.reason = Some(reason);
             }
 
@@ -337,6 +338,7 @@ impl Agent {
 fn apply_report(env: &mut Env, local: &mut LocalClaim, report: TaskReport) -> Urgency {
     let is_stopping = local.claim.state == ClaimState::Stopping;
     let stopped_state = local.stopped();
+    let guard = local.spec.as_ref().and_then(|spec| spec.guard);
     if let TaskReport::Running { started_at, .. } = &report {
         local.runs(env.cx.now(), *started_at);
     }
@@ -401,7 +403,8 @@ fn apply_report(env: &mut Env, local: &mut LocalClaim, report: TaskReport) -> Ur
         }
         TaskReport::Failed { reason } => {
             claim.ended_at = Some(env.cx.now().wall);
-            claim.state = if is_stopping { stopped_state } else { failed_starts::state_after(env, claim, &reason) };
+            claim.state =
+                if is_stopping { stopped_state } else { failed_starts::state_after(env, claim, guard, &reason) };
             claim.reason = Some(reason);
             Urgency::Now
         }
