@@ -8,8 +8,8 @@ use crate::ledger::index::ClaimEntry;
 use crate::model::{Claim, ClaimState, Guard};
 use crate::wire::{MACHINE_FAULT, PROTOCOL_V6, is_given_back};
 
-/// How often in a row one machine gives the same task back. A machine with a lasting fault stops bidding much sooner,
-/// so the cause then lies with the task.
+/// How often in a row the same task is given back. A machine with a lasting fault stops bidding much sooner, so the
+/// cause then lies with the task. All machines count together, because each keeps its claims for only an hour.
 const GIVEN_BACK_MAX: usize = 10;
 
 /// The final state of a claim whose task has failed for `reason`.
@@ -32,10 +32,7 @@ pub(super) fn state_after(env: &Env, claim: &Claim, guard: Option<Guard>, reason
     let entries = || slots.and_then(|slots| slots.get(&claim.task.slot)).into_iter().flatten();
     let last_run = entries().filter(|entry| entry.claim.started_at.is_some()).map(|entry| entry.claim.attempt).max();
     let counts = |entry: &&ClaimEntry| {
-        entry.owner == env.cx.me()
-            && entry.claim.revision == claim.revision
-            && Some(entry.claim.attempt) > last_run
-            && is_given_back(&entry.claim)
+        entry.claim.revision == claim.revision && Some(entry.claim.attempt) > last_run && is_given_back(&entry.claim)
     };
     if entries().filter(counts).count() < GIVEN_BACK_MAX { ClaimState::Stopped } else { ClaimState::Failed }
 }
