@@ -80,7 +80,14 @@ async fn exchange(query: Query<'_>, server: SocketAddr, route: Route<'_>) -> io:
             return Ok(response);
         }
     }
-    by_tcp(query.bytes, server, route).await
+
+    // The server does not know that the client uses UDP.
+    let response = by_tcp(query.bytes, server, route).await?;
+    let max_bytes = usize::from(query.payload);
+    if query.is_over_tcp || response.len() <= max_bytes {
+        return Ok(response);
+    }
+    Ok(wire::truncated(&response, max_bytes))
 }
 
 /// Creates a socket in the route's network.

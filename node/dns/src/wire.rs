@@ -93,6 +93,21 @@ pub fn without_records(message: &[u8]) -> Vec<u8> {
     head
 }
 
+/// Marks a response as truncated, and keeps the answers that fit. Some resolvers never ask again over TCP.
+pub fn truncated(message: &[u8], max_bytes: usize) -> Vec<u8> {
+    let mut kept = without_records(message);
+    kept[2] |= 0x02;
+
+    let mut fitting = records(message).unwrap_or_default();
+    fitting.retain(|span| span.is_answer && span.data.end <= max_bytes);
+    if let Some(last) = fitting.last() {
+        kept.extend_from_slice(&message[kept.len()..last.data.end]);
+        // The count is at most that in the message's own header.
+        kept[6..8].copy_from_slice(&(fitting.len() as u16).to_be_bytes());
+    }
+    kept
+}
+
 /// Whether a message is the response to a query. This guards against spoofed responses (RFC 5452, 9.1).
 pub fn is_response_to(message: &[u8], query: &[u8]) -> bool {
     if message.len() < HEADER || message[..2] != query[..2] || message[2] & 0x80 == 0 {
@@ -115,7 +130,7 @@ pub fn is_response_to(message: &[u8], query: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use hickory_proto::op::{Message, OpCode, Query};
-    use hickory_proto::rr::rdata::CNAME;
+    use hickory_proto::rr::rdata::{A, CNAME};
     use hickory_proto::rr::{RData, Record};
 
     use super::*;
@@ -142,6 +157,21 @@ mod tests {
         assert!(!matches(id, None, ResponseCode::NoError));
         assert!(matches(id, None, ResponseCode::FormErr));
         assert!(!is_response_to(&query, &query), "a query is not a response");
+    }
+
+    #[test]
+    fn a_truncated_response_keeps_whole_answers() {
+        let mut answer = Message::response(1, OpCode::Query);
+        answer.add_query(about("example.org."));
+        let name = answer.queries[0].name().clone();
+        for last in 0..60 {
+            answer.add_answer(Record::from_rdata(name.clone(), 5, RData::A(A::new(192, 0, 2, last))));
+        }
+
+        let bytes = truncated(&answer.to_vec().unwrap(), 512);
+        let read = Message::from_vec(&bytes).unwrap();
+        assert!(bytes.len() <= 512 && read.metadata.truncation && !read.answers.is_empty());
+        assert!(answer.answers.starts_with(&read.answers));
     }
 
     #[test]
