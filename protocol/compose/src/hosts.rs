@@ -11,6 +11,8 @@ use crate::model::attachment::{DNS_SERVERS_MAX, ExtraHost, Link, NAMES_MAX, is_h
 use crate::model::container::OPTIONS_MAX;
 use crate::model::names::{is_host_name, is_host_name_template};
 
+/// Some files name it so that the names of services resolve. They do that anyway.
+const DOCKER_RESOLVER: &str = "127.0.0.11";
 const NOT_A_NAME: &str = "a name may have only letters, digits, '.', '_' and '-'";
 const NOT_A_TEMPLATE: &str = "a host name may have at most 64 letters, digits, '.', '_' and '-', and the placeholders \
      {{.Service.Name}}, {{.Task.Slot}} and {{.Node.Hostname}}";
@@ -125,7 +127,9 @@ fn name_servers(reader: &mut Reader, node: Node, path: &str) -> Vec<IpAddr> {
     let mut servers = Vec::new();
     for item in one_or_more(reader, node, path) {
         let Some(text) = usable(reader, &item, path, is_valid, "expected an IP address") else { continue };
-        if servers.len() < DNS_SERVERS_MAX {
+        if text == DOCKER_RESOLVER {
+            reader.warn(item.place, path, format!("'{text}' is ignored: it is Docker's own resolver"));
+        } else if servers.len() < DNS_SERVERS_MAX {
             servers.extend(text.parse::<IpAddr>().ok());
         } else {
             reader.warn(item.place, path, format!("'{text}' is ignored: a task uses {DNS_SERVERS_MAX} name servers"));

@@ -334,11 +334,14 @@ impl<'a> Reader<'a> {
             let written = addresses.exist().then(|| value.clone());
             if name.len() <= READ_NAME_BYTES_MAX
                 && !self.scope.expansion.is_exceeded()
-                && let Some(service) = service::read(self, value, at, &path)
+                && let Some(mut service) = service::read(self, value, at, &path)
             {
                 // A service holds copies of the top-level definitions that it uses.
                 self.scope.expansion.charge(encode(&service).len());
-                written.iter().for_each(|written| addresses.check(self, written, &service, &path));
+                if let Some(written) = &written {
+                    addresses.check(self, written, &service, &path);
+                    addresses.drop_name_servers(self, written, &mut service, &path);
+                }
                 services.insert(name, service);
             }
         }

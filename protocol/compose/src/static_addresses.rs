@@ -32,7 +32,7 @@ impl StaticAddresses {
     /// Warns about each value of a service that contains one of the addresses. `service` was parsed from `written`.
     pub fn check(&self, reader: &mut Reader, written: &Node, service: &ServiceSpec, path: &str) {
         let Value::Map(entries) = &written.value else { return };
-        for entry in entries.iter().filter(|entry| !["networks", "environment"].contains(&entry.key.as_str())) {
+        for entry in entries.iter().filter(|entry| !["networks", "environment", "dns"].contains(&entry.key.as_str())) {
             self.check_node(reader, &entry.value, &join(path, &entry.key));
         }
         // Variables and configs may come from other files.
@@ -54,6 +54,20 @@ impl StaticAddresses {
                 self.check_text(reader, text, configs, &format!("{path}.configs.{}", file.path));
             }
         }
+    }
+
+    /// Removes the name servers that have one of the addresses. With them, the service would resolve no external name.
+    pub fn drop_name_servers(&self, reader: &mut Reader, written: &Node, service: &mut ServiceSpec, path: &str) {
+        let at = written.get("dns").unwrap_or(written).place;
+        service.container.network.dns.retain(|address| {
+            let Some((server, key)) = self.0.get(address) else { return true };
+            let message = format!(
+                "{address} is ignored: it is the ignored {key} of {server}; publish port 53 of {server}, and use a \
+                 machine's address"
+            );
+            reader.warn(at, &join(path, "dns"), message);
+            false
+        });
     }
 
     fn check_node(&self, reader: &mut Reader, node: &Node, path: &str) {

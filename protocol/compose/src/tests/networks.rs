@@ -118,6 +118,18 @@ fn settings_without_effect_warn_and_name_an_alternative() {
 }
 
 #[test]
+fn name_servers_that_exist_only_under_docker_are_left_out() {
+    let app = read(
+        "services:
+  resolver: {image: a, networks: {default: {ipv4_address: 10.77.0.5}}}
+  web: {image: a, dns: [10.77.0.5, 127.0.0.11, 192.0.2.53]}
+",
+    );
+    assert_eq!(app.spec.services["web"].container.network.dns, [std::net::IpAddr::from([192, 0, 2, 53])]);
+    assert_eq!(app.warnings.iter().filter(|warning| warning.key == "services.web.dns").count(), 2);
+}
+
+#[test]
 fn invalid_network_settings_are_refused() {
     for (settings, expected) in [
         ("network_mode: 'service:absent'", "there is no such service"),
