@@ -64,6 +64,7 @@ impl AppSpec {
         if !may_join && network.shared_with.take().is_some() {
             let owner = self.network_owner(service);
             (network.disabled, network.internal) = (owner.container.network.disabled, owner.container.network.internal);
+            network.dns.clone_from(&owner.container.network.dns);
             task.network_mode = owner.network_mode;
         }
         // The slot of a global task is the name of its machine.
