@@ -198,12 +198,13 @@ async fn accept_hello(stream: &mut TcpStream, mut received: Vec<u8>) -> Option<A
             read_more(stream, &mut received).await?;
         }
 
-        // The acceptor's buffer holds one record until it has seen a part of a larger message.
-        let mut fresh = &received[known..received.len().min(known + READ_MAX)];
-        known += fresh.len();
-        while !fresh.is_empty() {
-            acceptor.read_tls(&mut fresh).ok().filter(|count| *count > 0)?;
-        }
+        // The acceptor needs all bytes, because some may follow the message. But its buffer is full after one record,
+        // until `accept` has seen a part of a larger message.
+        let mut fresh = &received[known..];
+        acceptor.read_tls(&mut fresh).ok().filter(|count| *count > 0)?;
+        while !fresh.is_empty() && acceptor.read_tls(&mut fresh).is_ok_and(|count| count > 0) {}
+        known = received.len() - fresh.len();
+
         match acceptor.accept() {
             Ok(Some(accepted)) => return Some(accepted),
             Ok(None) => {}
