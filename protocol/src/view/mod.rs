@@ -65,6 +65,7 @@ mod overview;
 mod paths;
 mod places;
 mod pool_demand;
+mod port_reports;
 mod port_warnings;
 pub mod proxies;
 mod reach;
@@ -187,6 +188,11 @@ impl View<'_> {
     /// The number of machines that are considered alive, including this one.
     pub fn members_seen(&self) -> u32 {
         self.brain.members().live_count() as u32
+    }
+
+    /// The number of members, including those that are down.
+    pub fn members_known(&self) -> u32 {
+        self.brain.members().known_count() as u32
     }
 
     /// Whether a task has finished, according to the document or to a claim that is not recorded there yet. `revision`
