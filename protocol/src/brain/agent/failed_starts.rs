@@ -5,16 +5,21 @@
 
 use crate::brain::env::Env;
 use crate::ledger::index::ClaimEntry;
-use crate::model::{Claim, ClaimState};
+use crate::model::{Claim, ClaimState, Guard};
 use crate::wire::{MACHINE_FAULT, PROTOCOL_V6, is_given_back};
 
-/// How often in a row one machine gives the same task back. A machine with a lasting fault stops bidding much sooner,
-/// so the cause then lies with the task.
+/// How often in a row the same task is given back. A machine with a lasting fault stops bidding much sooner, so the
+/// cause then lies with the task. All machines count together, because each keeps its claims for only an hour.
 const GIVEN_BACK_MAX: usize = 10;
 
 /// The final state of a claim whose task has failed for `reason`.
-pub(super) fn state_after(env: &Env, claim: &Claim, reason: &str) -> ClaimState {
+pub(super) fn state_after(env: &Env, claim: &Claim, guard: Option<Guard>, reason: &str) -> ClaimState {
     if !reason.starts_with(MACHINE_FAULT) || claim.started_at.is_some() {
+        return ClaimState::Failed;
+    }
+
+    // The lock group grants no second start. The next claim would fail too, and hide the cause.
+    if guard == Some(Guard::Once) && claim.fence.is_some() {
         return ClaimState::Failed;
     }
 
@@ -27,10 +32,7 @@ pub(super) fn state_after(env: &Env, claim: &Claim, reason: &str) -> ClaimState 
     let entries = || slots.and_then(|slots| slots.get(&claim.task.slot)).into_iter().flatten();
     let last_run = entries().filter(|entry| entry.claim.started_at.is_some()).map(|entry| entry.claim.attempt).max();
     let counts = |entry: &&ClaimEntry| {
-        entry.owner == env.cx.me()
-            && entry.claim.revision == claim.revision
-            && Some(entry.claim.attempt) > last_run
-            && is_given_back(&entry.claim)
+        entry.claim.revision == claim.revision && Some(entry.claim.attempt) > last_run && is_given_back(&entry.claim)
     };
     if entries().filter(counts).count() < GIVEN_BACK_MAX { ClaimState::Stopped } else { ClaimState::Failed }
 }
@@ -65,5 +67,13 @@ mod tests {
             assert_eq!(fail(&mut brain, attempt, None, &fault), ClaimState::Stopped);
         }
         assert_eq!(fail(&mut brain, 100, None, &fault), ClaimState::Failed);
+    }
+
+    #[test]
+    fn a_run_that_the_lock_group_has_assigned_for_good_is_not_given_back() {
+        let brain = founder();
+        let claim = Claim { fence: Some(1), ..Claim::default() };
+        let state = |guard| state_after(&brain.env, &claim, Some(guard), MACHINE_FAULT);
+        assert_eq!([Guard::Once, Guard::Lease].map(state), [ClaimState::Failed, ClaimState::Stopped]);
     }
 }
