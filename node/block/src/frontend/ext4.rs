@@ -13,7 +13,7 @@ use nix::libc;
 use nix::mount::MsFlags;
 use rialto_node_base::sys::process::mask;
 
-use super::{Options, SECTOR, context};
+use super::{Options, SECTOR, context, open};
 
 /// The programs of e2fsprogs that this module runs.
 pub(super) const PROGRAMS: [&str; 3] = ["mke2fs", "e2fsck", "resize2fs"];
@@ -41,10 +41,18 @@ pub(super) fn program(name: &str) -> io::Result<PathBuf> {
 
 /// Runs a program on a device. Exit codes up to `code_max` are a success.
 fn run(name: &str, arguments: &[&str], device: &Path, code_max: i32) -> io::Result<()> {
-    let output = Command::new(program(name)?).args(arguments).arg(device).env_clear().stdin(Stdio::null()).output()?;
+    // The program may outlive this process. Unless it holds the loop device from its start, that path could lead to
+    // another volume by the time it is opened.
+    let held = open(File::options().read(true), device)?;
+    execute(name, Command::new(program(name)?).args(arguments).arg(device).stdin(held), code_max)
+}
+
+fn execute(name: &str, command: &mut Command, code_max: i32) -> io::Result<()> {
+    let output = command.env_clear().output()?;
     if output.status.code().is_some_and(|code| code <= code_max) {
         return Ok(());
     }
+
     let said = String::from_utf8_lossy(if output.stderr.is_empty() { &output.stdout } else { &output.stderr });
     let words: Vec<&str> = said.split_whitespace().take(60).collect();
     Err(io::Error::other(format!("{name} failed ({}): {}", output.status, words.join(" "))))
@@ -58,8 +66,10 @@ pub(super) fn format(device: &Path) -> io::Result<()> {
 
 /// Starts the programs that only a damaged or a growing volume needs. Each prints its usage or version.
 pub(super) fn try_tools() -> io::Result<()> {
-    run("e2fsck", &[], Path::new("-V"), 0)?;
-    run("resize2fs", &[], Path::new("-h"), 1)
+    for (name, flag, code_max) in [("e2fsck", "-V", 0), ("resize2fs", "-h", 1)] {
+        execute(name, Command::new(program(name)?).arg(flag).stdin(Stdio::null()), code_max)?;
+    }
+    Ok(())
 }
 
 /// The fields of the superblock that decide what must happen before a mount.
@@ -173,4 +183,15 @@ pub(super) fn trim(root: &Path) -> io::Result<()> {
 pub(super) fn errors(loop_number: u32) -> u64 {
     let text = fs::read_to_string(format!("/sys/fs/ext4/loop{loop_number}/errors_count")).unwrap_or_default();
     text.trim().parse().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_holds_its_device_from_its_start() {
+        let device = tempfile::NamedTempFile::new().unwrap();
+        run("sh", &["-c", "test /proc/self/fd/0 -ef $0"], device.path(), 0).unwrap();
+    }
 }
