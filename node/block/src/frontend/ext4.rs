@@ -47,6 +47,7 @@ fn run(name: &str, arguments: &[&str], device: &Path, code_max: i32) -> io::Resu
     execute(name, Command::new(program(name)?).args(arguments).arg(device).stdin(held), code_max)
 }
 
+/// The error is `Interrupted` if a signal has ended the program.
 fn execute(name: &str, command: &mut Command, code_max: i32) -> io::Result<()> {
     let output = command.env_clear().output()?;
     if output.status.code().is_some_and(|code| code <= code_max) {
@@ -55,7 +56,8 @@ fn execute(name: &str, command: &mut Command, code_max: i32) -> io::Result<()> {
 
     let said = String::from_utf8_lossy(if output.stderr.is_empty() { &output.stdout } else { &output.stderr });
     let words: Vec<&str> = said.split_whitespace().take(60).collect();
-    Err(io::Error::other(format!("{name} failed ({}): {}", output.status, words.join(" "))))
+    let kind = if output.status.code().is_some() { io::ErrorKind::Other } else { io::ErrorKind::Interrupted };
+    Err(io::Error::new(kind, format!("{name} failed ({}): {}", output.status, words.join(" "))))
 }
 
 pub(super) fn format(device: &Path) -> io::Result<()> {
@@ -188,10 +190,19 @@ pub(super) fn errors(loop_number: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frontend::Lack;
 
     #[test]
     fn a_program_holds_its_device_from_its_start() {
         let device = tempfile::NamedTempFile::new().unwrap();
         run("sh", &["-c", "test /proc/self/fd/0 -ef $0"], device.path(), 0).unwrap();
+    }
+
+    #[test]
+    fn a_killed_program_does_not_prove_a_lack() {
+        for (script, is_passing) in [("kill -9 $$", true), ("exit 1", false)] {
+            let error = run("sh", &["-c", script], Path::new("/dev/null"), 0).unwrap_err();
+            assert_eq!(Lack::new(("a problem", "a cure"), &error).is_passing, is_passing, "{error}");
+        }
     }
 }

@@ -42,7 +42,13 @@ impl Lack {
         let is_short = matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::OutOfMemory | ErrorKind::WouldBlock);
         let lacks_descriptors =
             matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::EMFILE | Errno::ENFILE));
-        Self { message: format!("{problem} ({error}); {cure}"), is_passing: is_short || lacks_descriptors }
+
+        // The kernel kills a tool when memory is short.
+        let was_killed = error.kind() == ErrorKind::Interrupted;
+        Self {
+            message: format!("{problem} ({error}); {cure}"),
+            is_passing: is_short || lacks_descriptors || was_killed,
+        }
     }
 }
 
