@@ -118,6 +118,24 @@ fn the_last_copy_in_sync_fills_one_that_can_be_mounted() {
 }
 
 #[test]
+fn a_copy_that_cannot_be_mounted_does_not_displace_that_of_a_rebooting_machine() {
+    let (mut cluster, primary, second, third) = pair(8);
+    cluster.at = third;
+    let id = id_of(&cluster, DATA);
+    disable(&mut cluster, second);
+    cluster.run(1_000);
+    cluster.world.crash(primary, true);
+    runs_on(&mut cluster, third, 60_000);
+    cluster.run(10_000);
+
+    cluster.world.start(primary);
+    cluster.wait("the other copy is dropped", 90_000, |cluster| {
+        assert!(cluster.world.copies_of(id).contains(&primary), "the copy that can be mounted was deleted");
+        is_stored_on(cluster, vec![primary, third])
+    });
+}
+
+#[test]
 fn a_primary_that_cannot_mount_after_a_reboot_hands_over() {
     for copies in [1, 2] {
         let mut cluster = cluster(6, 3);

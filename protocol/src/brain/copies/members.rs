@@ -77,7 +77,10 @@ impl Timers {
             let is_informed = block.copy(peer).is_some_and(|record| record.layout.rank() == block.layout().rank());
             is_informed && group.is_ready(block, peer) || env.cx.has_copy_bug(CopyBug::DropEarly)
         };
-        let is_complete = next.is_none() && block.is_serving() && chosen.iter().all(is_confirmed);
+        // A member that may soon be due for replacement must not displace one that can mount the volume.
+        let is_doubtful = |peer: &PeerId| *peer != me && !env.state.can_mount(peer) && !unmountable.contains(peer);
+        let is_settled = chosen.iter().all(|peer| is_confirmed(peer) && !is_doubtful(peer));
+        let is_complete = next.is_none() && block.is_serving() && is_settled;
         let is_bloated = layout.members.len() > usize::from(layout.granted) + 1;
         let is_surplus = |peer: &PeerId| is_complete || is_bloated && lost.contains(peer) && !block.is_in_sync(peer);
         layout.members.retain(|peer| chosen.contains(peer) || next == Some(*peer) || !is_surplus(peer));
@@ -173,15 +176,16 @@ fn choose(
     let flaws = |peer: &PeerId| {
         [
             lost.contains(peer),
+            unmountable.contains(peer),
             layout.leaving == Some(*peer),
-            group.cannot_run(peer).is_some() || unmountable.contains(peer),
+            group.cannot_run(peer).is_some(),
             env.state.is_pooled(peer),
         ]
     };
     let leading = group.blocks().first().map_or(&layout.members, |(_, first)| &first.layout().members);
     let others = layout.members.iter().copied().filter(|peer| *peer != me);
     // Only a volume that lacks copies pays for a look at every machine.
-    let outsiders: Vec<PeerId> = match others.clone().filter(|peer| flaws(peer) == [false; 4]).count() + 1 < count {
+    let outsiders: Vec<PeerId> = match others.clone().filter(|peer| flaws(peer) == [false; 5]).count() + 1 < count {
         true => env.peers.members().live().collect(),
         false => leading.iter().copied().collect(),
     };
