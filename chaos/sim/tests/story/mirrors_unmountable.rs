@@ -136,6 +136,21 @@ fn a_copy_that_cannot_be_mounted_does_not_displace_that_of_a_rebooting_machine()
 }
 
 #[test]
+fn a_copy_that_cannot_be_mounted_takes_over_only_once_it_can_fill_another() {
+    let (mut cluster, primary, second, third) = pair(9);
+    cluster.at = third;
+    disable(&mut cluster, second);
+    disable(&mut cluster, third);
+    cluster.run(1_000);
+    cluster.world.crash(primary, true);
+    cluster.run(120_000);
+    assert!(holder(&cluster, DATA) == primary && in_sync(&cluster, DATA).contains(&primary));
+
+    cluster.world.set_copy_support(third, Ok(()));
+    runs_on(&mut cluster, third, 60_000);
+}
+
+#[test]
 fn a_primary_that_cannot_mount_after_a_reboot_hands_over() {
     for copies in [1, 2] {
         let mut cluster = cluster(6, 3);

@@ -5,7 +5,7 @@
 //! The secondaries rank themselves, and each waits for the turns of those before it. An order is always safe: the copy
 //! promotes itself only if the register names it as in sync, and only once it no longer hears the primary.
 //!
-//! A copy that cannot be mounted takes over only as the last one in sync. It then fills another copy, and hands over.
+//! A copy that cannot be mounted takes over only as the last one in sync, and only to fill another and hand over.
 
 use super::own::Subject;
 use super::{Review, SOON_MS};
@@ -59,7 +59,7 @@ impl Timers {
         };
         let since_ms = self.failed.filter(|(failed, _)| *failed == epoch).map_or(now, |(_, since_ms)| since_ms);
         self.failed = Some((epoch, since_ms));
-        if !env.state.can_mount(&me) && (group.has_able_successor(block) || !block.is_formatted()) {
+        if !env.state.can_mount(&me) && !group.needs_source(block) {
             return Intent::Keep;
         }
         let turn = group.successors(block).iter().position(|peer| *peer == me);

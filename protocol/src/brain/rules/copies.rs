@@ -221,6 +221,17 @@ impl<'a> CopyGroup<'a> {
         self.successors(block).iter().any(|peer| block.is_usable(peer) && self.env.state.can_mount(peer))
     }
 
+    /// Whether a secondary that cannot be mounted should take over, because a machine that can mount the volume needs
+    /// the data. Otherwise that would only put the primary's copy out of sync, and kill any tasks that still run.
+    pub(crate) fn needs_source(&self, block: &BlockVolume) -> bool {
+        let state = &self.env.state;
+        let could_be_filled = |peer: PeerId| {
+            let has_place = block.copy(&peer).is_some() || self.obstacle(block.layout().size, &peer).is_none();
+            has_place && state.can_mount(&peer) && !state.is_switched_off(&peer)
+        };
+        block.is_formatted() && !self.has_able_successor(block) && self.env.peers.members().live().any(could_be_filled)
+    }
+
     /// Whether a user's promotion or move wants a machine as the primary.
     pub(crate) fn is_requested(&self, peer: &PeerId) -> bool {
         self.blocks.iter().any(|(volume, block)| {
