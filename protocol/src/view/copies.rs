@@ -36,7 +36,7 @@ impl View<'_> {
     pub fn successor(&self, id: &VolumeId) -> Option<PeerId> {
         self.with_group(id, |group, block| {
             let first = group.successors(block).first().copied();
-            let is_able = |peer: &PeerId| block.is_usable(peer) && self.mount_obstacle(peer).is_none();
+            let is_able = |peer: &PeerId| block.is_usable(peer) && group.would_serve(peer);
             first.filter(|peer| is_able(peer) && group.pinned_by(block).is_none())
         })?
     }

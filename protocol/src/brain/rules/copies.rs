@@ -20,6 +20,7 @@ use crate::model::volume::Named;
 use crate::model::volume_move::MovePhase;
 use crate::model::{Claim, Resources, ServiceRef, ServiceSpec, Volume};
 use crate::placement::preemption::outranks;
+use crate::wire::PROTOCOL_V6;
 use crate::wire::market::DeclineReason;
 
 /// Why a machine cannot create a service's block volumes.
@@ -216,9 +217,24 @@ impl<'a> CopyGroup<'a> {
         self.env.state.can_mount(peer) || self.blocks.iter().all(|(_, block)| is_mounted(block))
     }
 
-    /// Whether a secondary is in sync on a live machine that can mount it.
+    /// Whether a secondary is in sync on a live machine that would serve it.
     pub(crate) fn has_able_successor(&self, block: &BlockVolume) -> bool {
-        self.successors(block).iter().any(|peer| block.is_usable(peer) && self.env.state.can_mount(peer))
+        self.successors(block).iter().any(|peer| block.is_usable(peer) && self.would_serve(peer))
+    }
+
+    /// Whether a secondary would mount the volumes and keep them.
+    pub(crate) fn would_serve(&self, peer: &PeerId) -> bool {
+        self.env.state.can_mount(peer) && !self.would_hand_back(peer)
+    }
+
+    /// Whether a secondary would return the volumes at once to a primary that cannot mount them, again and again. An
+    /// older peer does that in a drain, because it ignores what other machines can mount.
+    fn would_hand_back(&self, peer: &PeerId) -> bool {
+        let state = &self.env.state;
+        let is_stranded = |block: &BlockVolume| block.primary() != *peer && !state.can_mount(&block.primary());
+        state.is_draining(peer)
+            && !state.supports(peer, PROTOCOL_V6)
+            && self.blocks.iter().any(|(_, block)| is_stranded(block))
     }
 
     /// Whether a secondary that cannot be mounted should take over, because a machine that can mount the volume needs
@@ -257,7 +273,7 @@ impl<'a> CopyGroup<'a> {
         let best = candidates.min_by_key(|peer| {
             // A changed placement rule restarts no task.
             let cannot_run = !self.runs_on(peer) && self.cannot_run(peer).is_some();
-            let is_unfit = (!self.can_serve(peer), cannot_run);
+            let is_unfit = (!self.can_serve(peer) || self.would_hand_back(peer), cannot_run);
             let is_leaving = draining == Some(peer) || self.env.state.is_draining(peer);
             let is_full = needs_room && self.is_crowded(peer);
             (is_unfit, is_leaving, !self.is_requested(peer), is_full, *peer != first.primary(), self.preference(peer))
