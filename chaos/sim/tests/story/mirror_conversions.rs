@@ -190,6 +190,20 @@ fn the_plain_volume_stays_while_anything_is_wrong() {
 }
 
 #[test]
+fn the_plain_volume_stays_while_a_copy_cannot_be_mounted() {
+    let (mut cluster, plain) = converted(4, 2);
+    let primary = cluster.at;
+    for machine in (0..3).filter(|machine| *machine != primary) {
+        cluster.world.set_copy_support(machine, Err("it has no FUSE".into()));
+    }
+    cluster.run(5_000);
+
+    pass_hours(&mut cluster, 25);
+    let planned = deletion(&cluster, plain).unwrap();
+    assert!(planned.blocker.as_ref().is_some_and(|text| text.contains("not healthy")), "{planned:?}");
+}
+
+#[test]
 fn other_leftovers_stay() {
     // One copy is no mirror. A conversion back ends the mirror, and leaves that too.
     for (copies, volumes) in [(1, 2), (2, 3)] {

@@ -68,12 +68,12 @@ pub(crate) fn deletion_blocker(env: &Env, machine: &PeerId, plain: &Volume, left
     (is_restoring || has_undo).then_some(Blocker::Restore)
 }
 
-/// The copies that are in sync, and that both this peer and the primary can reach.
+/// The copies that are in sync and could serve, and that both this peer and the primary can reach.
 fn usable_copies<'a>(env: &Env, block: &'a BlockVolume) -> Vec<&'a CopyRecord> {
     let is_silent = |peer: &PeerId| block.copy(&block.primary()).is_some_and(|copy| copy.report.silent.contains(peer));
     let is_alive = |peer: &PeerId| env.peers.members().state(peer) == State::Alive;
     let usable = block.copies().filter(|(peer, _)| block.is_usable(peer) && is_alive(peer) && !is_silent(peer));
-    usable.map(|(_, copy)| copy).collect()
+    usable.filter(|(peer, copy)| copy.report.is_mounted || env.state.can_mount(peer)).map(|(_, copy)| copy).collect()
 }
 
 impl Copies {
