@@ -81,6 +81,7 @@ struct Shared {
     gateway: watch::Sender<Option<Ipv4Addr>>,
     table: Mutex<Table>,
     superseded_changed: Arc<Notify>,
+    snapshot_mount_failed: Notify,
 }
 
 #[derive(Default)]
@@ -103,8 +104,9 @@ impl Copies {
     pub fn start(settings: Settings, daemon: Arc<dyn Daemon>) -> Self {
         let (found, settings) = (Layout::all(&settings.data), Arc::new(settings));
         let (runtime, gateway) = (Handle::current(), watch::Sender::default());
-        let (table, superseded_changed) = Default::default();
-        let copies = Self(Arc::new(Shared { settings, daemon, runtime, gateway, table, superseded_changed }));
+        let (table, superseded_changed, snapshot_mount_failed) = Default::default();
+        let shared = Shared { settings, daemon, runtime, gateway, table, superseded_changed, snapshot_mount_failed };
+        let copies = Self(Arc::new(shared));
         found.into_iter().for_each(|layout| copies.add(&mut lock(&copies.0.table), layout.volume, None));
         copies
     }
@@ -291,7 +293,8 @@ impl Copies {
 
     /// On the primary, mounts a snapshot read-only. Each call makes its own mount.
     pub async fn mount_snapshot(&self, volume: VolumeId, id: u64) -> io::Result<MountedSnapshot> {
-        match self.ask(volume, Request::MountSnapshot { id }).await? {
+        let answer = self.ask(volume, Request::MountSnapshot { id }).await;
+        match answer.inspect_err(|_| self.0.snapshot_mount_failed.notify_one())? {
             (Response::Mounted { name }, connection) => {
                 let copy = self.copy(volume)?;
                 let path = copy.layout.mounts().join(name);
@@ -300,6 +303,11 @@ impl Copies {
             }
             (other, _) => Err(unexpected(&other)),
         }
+    }
+
+    /// Completes after [`Self::mount_snapshot`] has failed. Only one caller may wait.
+    pub async fn snapshot_mount_failed(&self) {
+        self.0.snapshot_mount_failed.notified().await;
     }
 
     async fn ask(&self, volume: VolumeId, request: Request) -> io::Result<(Response, Connection)> {

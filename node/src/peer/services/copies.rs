@@ -157,7 +157,7 @@ async fn probe() -> Result<(), String> {
     spawn_blocking(frontend::probe).await.unwrap_or_else(|error| Err(error.to_string()))
 }
 
-/// Tries a block volume at once, and again while that fails or a primary on this machine keeps failing to mount.
+/// Tries a block volume at once, and again while that fails, or when a primary or a snapshot does not mount.
 async fn report_support(cx: &Context, link: &Link, copies: &Copies) -> Result<(), Failure> {
     let mut unmounted = link.unmounted.subscribe();
     let mut pause = TRIAL_PAUSE_MIN;
@@ -180,7 +180,11 @@ async fn report_support(cx: &Context, link: &Link, copies: &Copies) -> Result<()
 
         let is_stuck = !unmounted.borrow().is_empty();
         if has_passed && !is_stuck {
-            await_failing_mount(&mut unmounted).await?;
+            tokio::select! {
+                waited = await_failing_mount(&mut unmounted) => waited?,
+                // A primary that stays mounted shows a lack in no other way.
+                () = copies.snapshot_mount_failed() => sleep(TRIAL_PAUSE_MIN).await,
+            }
             pause = TRIAL_PAUSE_MIN;
         } else {
             sleep(pause).await;
