@@ -117,7 +117,7 @@ impl DataDir {
     /// Returns the archive's path. Images and logs stay. If this is interrupted, the next [`DataDir::take`] finishes
     /// it.
     pub fn put_aside(&self, name: &str) -> Result<PathBuf, DataDirError> {
-        let aside = self.file(&format!("given-up-{name}"));
+        let aside = archive_in(&self.path, name);
         let move_all = || {
             fs::write(self.file(ARCHIVING_FILE), name)?;
             File::open(self.file(ARCHIVING_FILE))?.sync_all()?;
@@ -135,6 +135,11 @@ impl DataDir {
         move_all().map_err(|error| DataDirError::Io(self.path.clone(), error))?;
         Ok(aside)
     }
+}
+
+/// Where [`DataDir::put_aside`] puts the files of a cluster.
+pub(super) fn archive_in(data: &Path, name: &str) -> PathBuf {
+    data.join(format!("given-up-{name}"))
 }
 
 /// Whether a peer has ever used the directory. Unlike [`DataDir::take`], this creates nothing in an empty mount point.

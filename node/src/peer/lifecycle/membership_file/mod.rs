@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use self::mounts::Mounts;
 use super::bootstrap::LEDGER_FILE;
+use super::data_dir::archive_in;
 use crate::config::Config;
 
 const DEFAULT_FILE: &str = "/etc/rialto/membership";
@@ -81,8 +82,10 @@ fn reason_to_wait(file: &Path, data: &Path, request: Option<&str>, mounts: impl 
         record => record.ok(),
     };
     // Damage to some of these files is a matter for the checks of the start. Looking also triggers an automount.
-    let has_peer = [KEY_FILE, CLUSTER_FILE, LEDGER_FILE].iter().any(|name| data.join(name).exists());
-    let is_empty = || (!has_peer).then(|| "it is empty or missing".to_owned());
+    let has_cluster = [CLUSTER_FILE, LEDGER_FILE].iter().any(|name| data.join(name).exists());
+    // A join that has failed leaves a key.
+    let lack = if data.join(KEY_FILE).exists() { "it belongs to no cluster" } else { "it is empty or missing" };
+    let is_empty = || (!has_cluster).then(|| lack.to_owned());
     let not_mounted = |mount: &Path| format!("{} is not mounted", mount.display());
 
     // An unreadable file still shows that the machine was a member.
@@ -96,6 +99,11 @@ fn reason_to_wait(file: &Path, data: &Path, request: Option<&str>, mounts: impl 
         return Some(not_mounted(&record.mount));
     }
     if request.is_some() && request != record.request.as_deref() {
+        return None;
+    }
+
+    // A join gives up the cluster of a new installation before it knows whether it is admitted.
+    if record.cluster.get(..8).is_some_and(|name| archive_in(data, name).exists()) {
         return None;
     }
     is_empty()

@@ -14,7 +14,7 @@ impl Member {
         let disk = root.path().canonicalize().unwrap().join("data disk");
         let member = Self { file: root.path().join("etc/membership"), data: disk.join("rialto"), disk, _root: root };
         fs::create_dir_all(&member.data).unwrap();
-        fs::write(member.data.join(KEY_FILE), "").unwrap();
+        fs::write(member.data.join(CLUSTER_FILE), "").unwrap();
         write_record(&member.file, &member.data, Some("old".into()), ClusterId([1; 16]), &member.mounts(true)).unwrap();
         member
     }
@@ -55,6 +55,17 @@ fn only_a_new_request_starts_anew_in_an_emptied_directory() {
     for (request, waits) in [(None, true), (Some("old"), true), (Some("new"), false)] {
         assert_eq!(member.waits(&member.data, request, true).is_some(), waits, "{request:?}");
     }
+}
+
+#[test]
+fn a_failed_join_frees_only_a_machine_that_has_given_up_its_cluster() {
+    let member = Member::new();
+    fs::remove_file(member.data.join(CLUSTER_FILE)).unwrap();
+    fs::write(member.data.join(KEY_FILE), "").unwrap();
+    assert!(member.waits(&member.data, None, true).is_some());
+
+    fs::create_dir(archive_in(&member.data, "01010101")).unwrap();
+    assert_eq!(member.waits(&member.data, None, true), None);
 }
 
 #[test]
