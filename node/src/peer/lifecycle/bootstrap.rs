@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rialto_locks::node_id;
-use rialto_node_base::identity::{ClusterMembership, Identity, random};
+use rialto_node_base::identity::{ClusterMembership, Identity, KEY_FILE, random};
 use rialto_node_base::invitation::Invitation;
 use rialto_node_driver::clock;
 use rialto_node_driver::handle::Handle;
@@ -75,9 +75,20 @@ pub fn brain_config(
     })
 }
 
-/// Archives the current cluster's files. Fails unless this peer is the only machine and the cluster holds no
-/// data. The peer would later delete the volumes, which the new ledger does not list.
-fn abandon_cluster(config: &Config, data_dir: &DataDir, membership: &ClusterMembership) -> Result<(), PeerError> {
+/// Whether `data` provably holds a cluster as an installation creates it, with one machine and no data.
+pub fn holds_blank_cluster(config: &Config, data: &Path) -> bool {
+    // The check would create these files, and so hide their loss.
+    if ![KEY_FILE, LEDGER_FILE].iter().all(|name| data.join(name).exists()) {
+        return false;
+    }
+
+    let Ok(Some(membership)) = ClusterMembership::load(data) else { return false };
+    membership.founding.is_some()
+        && DataDir::take(data).is_ok_and(|data_dir| require_blank_cluster(config, &data_dir, &membership).is_ok())
+}
+
+/// Fails unless this peer is the only machine and the cluster holds no data.
+fn require_blank_cluster(config: &Config, data_dir: &DataDir, membership: &ClusterMembership) -> Result<(), PeerError> {
     let identity = Identity::load_or_create(data_dir.path())?;
     let (store, restored) = Store::open(&data_dir.file(LEDGER_FILE))?;
     drop(store);
@@ -91,6 +102,13 @@ fn abandon_cluster(config: &Config, data_dir: &DataDir, membership: &ClusterMemb
             false => PeerError::OtherCluster(membership.cluster),
         });
     }
+    Ok(())
+}
+
+/// Archives the files of a blank cluster. Of another, the peer would later delete the volumes, which the new ledger does
+/// not list.
+fn abandon_cluster(config: &Config, data_dir: &DataDir, membership: &ClusterMembership) -> Result<(), PeerError> {
+    require_blank_cluster(config, data_dir, membership)?;
     let aside = data_dir.put_aside(&membership.cluster.hex()[..8])?;
     tracing::warn!(
         cluster = %membership.cluster,

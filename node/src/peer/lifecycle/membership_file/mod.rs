@@ -12,18 +12,19 @@ mod mounts;
 #[cfg(test)]
 mod tests;
 
+use std::cell::OnceCell;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use rialto_node_base::identity::{CLUSTER_FILE, KEY_FILE};
+use rialto_node_base::identity::{CLUSTER_FILE, ClusterMembership, KEY_FILE};
 use rialto_protocol::base::ids::ClusterId;
 use sd_notify::NotifyState;
 use serde::{Deserialize, Serialize};
 
 use self::mounts::Mounts;
-use super::bootstrap::LEDGER_FILE;
+use super::bootstrap::{LEDGER_FILE, holds_blank_cluster};
 use super::data_dir::archive_in;
 use crate::config::Config;
 
@@ -75,8 +76,17 @@ fn absolute_data(config: &Config) -> PathBuf {
     std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone())
 }
 
-/// Returns why the peer must not use `data` yet.
-fn reason_to_wait(file: &Path, data: &Path, request: Option<&str>, mounts: impl Fn() -> Mounts) -> Option<String> {
+/// Whether the operator has moved the recorded cluster to `data`, or has run `rialtod join` there.
+fn is_prepared(data: &Path, record: &Record) -> bool {
+    match ClusterMembership::load(data) {
+        Ok(found) => found.is_some_and(|found| found.founding.is_none() || found.cluster.hex() == record.cluster),
+        // The checks of the start report it.
+        Err(_) => true,
+    }
+}
+
+/// Returns why the peer must not use `data` yet. `is_blank` says whether the recorded directory has nothing to lose.
+fn reason_to_wait(file: &Path, data: &Path, request: Option<&str>, mounts: impl Fn() -> Mounts, is_blank: impl Fn(&Path) -> bool) -> Option<String> {
     let record = match load_record(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
         record => record.ok(),
@@ -91,14 +101,21 @@ fn reason_to_wait(file: &Path, data: &Path, request: Option<&str>, mounts: impl 
     // An unreadable file still shows that the machine was a member.
     let Some(record) = record else { return is_empty() };
 
-    // Choosing another directory is deliberate, but its disk may be late too.
+    let is_new_request = request.is_some() && request != record.request.as_deref();
+
     if record.data != data {
-        return mounts().awaited_for(data).map(not_mounted);
+        if let Some(mount) = mounts().awaited_for(data) {
+            return Some(not_mounted(mount));
+        }
+        // A mistyped or lost setting leads to an empty directory, or to the cluster that the installation has created.
+        let is_deliberate = is_new_request || is_prepared(data, &record) || is_blank(&record.data);
+        return (!is_deliberate).then(|| format!("the last start used {}", record.data.display()));
     }
+
     if !mounts().is_mounted(&record.mount) {
         return Some(not_mounted(&record.mount));
     }
-    if request.is_some() && request != record.request.as_deref() {
+    if is_new_request {
         return None;
     }
 
@@ -111,8 +128,8 @@ fn reason_to_wait(file: &Path, data: &Path, request: Option<&str>, mounts: impl 
 
 fn explain_wait(file: &Path, data: &Path, reason: &str) -> String {
     format!(
-        "waiting for the data directory {}: {reason}, and this machine is a member of a cluster; mount its disk, or run \
-         `rm {}` to start as a new machine",
+        "waiting for the data directory {}: {reason}, and this machine is a member of a cluster; mount its disk or \
+         correct the setting `data`, or run `rm {}` to start as a new machine",
         data.display(),
         file.display()
     )
@@ -125,8 +142,12 @@ pub fn await_data_directory(config: &Config) {
     let data = absolute_data(config);
     let request = request_of(config);
 
+    // The answer costs a read of the whole ledger.
+    let known = OnceCell::new();
+    let is_blank = |former: &Path| *known.get_or_init(|| holds_blank_cluster(config, former));
+
     let mut logged: Option<(String, Instant)> = None;
-    while let Some(reason) = reason_to_wait(&file, &data, request.as_deref(), Mounts::of_host) {
+    while let Some(reason) = reason_to_wait(&file, &data, request.as_deref(), Mounts::of_host, is_blank) {
         if logged.as_ref().is_none_or(|(last, at)| *last != reason || at.elapsed() >= LOG_AGAIN_AFTER) {
             let message = explain_wait(&file, &data, &reason);
             tracing::warn!("{message}");
@@ -153,7 +174,7 @@ pub fn require_data_disk(config: &Config) -> io::Result<()> {
         return Ok(());
     }
 
-    match reason_to_wait(&file, &data, Some("rialtod join"), Mounts::of_host) {
+    match reason_to_wait(&file, &data, Some("rialtod join"), Mounts::of_host, |_| false) {
         Some(reason) => Err(io::Error::other(format!("the service is {}", explain_wait(&file, &data, &reason)))),
         None => Ok(()),
     }

@@ -6,13 +6,14 @@ struct Member {
     file: PathBuf,
     disk: PathBuf,
     data: PathBuf,
+    is_blank: bool,
 }
 
 impl Member {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         let disk = root.path().canonicalize().unwrap().join("data disk");
-        let member = Self { file: root.path().join("etc/membership"), data: disk.join("rialto"), disk, _root: root };
+        let member = Self { file: root.path().join("etc/membership"), data: disk.join("rialto"), disk, is_blank: false, _root: root };
         fs::create_dir_all(&member.data).unwrap();
         fs::write(member.data.join(CLUSTER_FILE), "").unwrap();
         write_record(&member.file, &member.data, Some("old".into()), ClusterId([1; 16]), &member.mounts(true)).unwrap();
@@ -27,7 +28,7 @@ impl Member {
     }
 
     fn waits(&self, data: &Path, request: Option<&str>, is_mounted: bool) -> Option<String> {
-        reason_to_wait(&self.file, data, request, || self.mounts(is_mounted))
+        reason_to_wait(&self.file, data, request, || self.mounts(is_mounted), |_| self.is_blank)
     }
 }
 
@@ -69,8 +70,24 @@ fn a_failed_join_frees_only_a_machine_that_has_given_up_its_cluster() {
 }
 
 #[test]
-fn another_directory_waits_only_for_a_planned_disk() {
+fn a_member_takes_another_directory_only_on_purpose() {
     let member = Member::new();
+    let other = member.disk.join("other");
+    for (request, waits) in [(None, true), (Some("old"), true), (Some("new"), false)] {
+        assert_eq!(member.waits(&other, request, true).is_some(), waits, "{request:?}");
+    }
+
+    // The installation's cluster, the member's own, and one that the machine has joined there.
+    fs::create_dir(&other).unwrap();
+    for (id, founding, waits) in [(2, Some([0; 16]), true), (1, Some([0; 16]), false), (2, None, false)] {
+        ClusterMembership { cluster: ClusterId([id; 16]), founding, chain: Vec::new() }.save(&other).unwrap();
+        assert_eq!(member.waits(&other, None, true).is_some(), waits, "{id} {founding:?}");
+    }
+}
+
+#[test]
+fn a_new_installation_waits_only_for_the_planned_disk_of_another_directory() {
+    let member = Member { is_blank: true, ..Member::new() };
     assert_eq!(member.waits(Path::new("/srv/other"), None, false), None);
     assert_eq!(member.waits(&member.disk.join("other"), None, true), None);
     assert!(member.waits(&member.disk.join("other"), None, false).is_some());
