@@ -78,6 +78,23 @@ impl Helper {
         has_socket(data) && !has_socket(&self.origin)
     }
 
+    /// Whether its files are still at the path of its start, but only in another mount namespace.
+    pub fn has_private_files(&self) -> bool {
+        let process = PathBuf::from(format!("/proc/{}", self.process.pid));
+        let dir = self.origin.join(&self.dir);
+        let socket = dir.join(self.socket_name());
+        if socket.exists() || fs::read_link(process.join("ns/mnt")).ok() == fs::read_link("/proc/self/ns/mnt").ok() {
+            return false;
+        }
+
+        let root = process.join("root");
+        match self.role {
+            // These make their directory their root.
+            Role::ProxyOrTunnel => fs::read_link(root).is_ok_and(|root| root == dir),
+            Role::Shim | Role::Copy { .. } => socket.strip_prefix("/").is_ok_and(|socket| root.join(socket).exists()),
+        }
+    }
+
     /// Whether a peer in `data` would take it over. An unclear result counts as yes.
     pub fn is_adoptable_from(&self, data: &Path) -> bool {
         let dir = match File::open(data.join(&self.dir)) {

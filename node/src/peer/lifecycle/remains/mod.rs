@@ -112,8 +112,10 @@ fn end_strays_now(data: &Path, former: Option<&Path>) -> io::Result<Ended> {
 
     let sockets = NamedSockets::of_namespace();
     helpers.retain(|helper| helper.is_unattended(&sockets));
-    let is_own =
-        |helper: &Helper| helper.origin == data || Some(helper.origin.as_path()) == former || helper.has_moved_to(data);
+    let is_own = |helper: &Helper| {
+        let has_own_path = helper.origin == data || Some(helper.origin.as_path()) == former;
+        (has_own_path || helper.has_moved_to(data)) && !helper.has_private_files()
+    };
     let (strays, neighbours): (Vec<Helper>, Vec<Helper>) = helpers.into_iter().partition(is_own);
     let has_neighbour = !neighbours.is_empty();
     if strays.is_empty() {
