@@ -42,7 +42,11 @@ impl OwnerlessNetwork {
     /// Removes its interfaces, routes and rules.
     pub async fn dismantle(&self) -> io::Result<()> {
         // The removal depends only on the names.
-        Network::open(Settings { me: self.peer, range: Range::DEFAULT, overlay: Overlay::Auto })?.remove().await;
+        let network = Network::open(Settings { me: self.peer, range: Range::DEFAULT, overlay: Overlay::Auto })?;
+        if network.0._liveness_socket.is_none() {
+            return Err(io::Error::other("its peer has started again"));
+        }
+        network.remove().await;
         Ok(())
     }
 }
