@@ -86,7 +86,13 @@ fn is_prepared(data: &Path, record: &Record) -> bool {
 }
 
 /// Returns why the peer must not use `data` yet. `is_blank` says whether the recorded directory has nothing to lose.
-fn reason_to_wait(file: &Path, data: &Path, request: Option<&str>, mounts: impl Fn() -> Mounts, is_blank: impl Fn(&Path) -> bool) -> Option<String> {
+fn reason_to_wait(
+    file: &Path,
+    data: &Path,
+    request: Option<&str>,
+    mounts: impl Fn() -> Mounts,
+    is_blank: impl Fn(&Path) -> bool,
+) -> Option<String> {
     let record = match load_record(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
         record => record.ok(),

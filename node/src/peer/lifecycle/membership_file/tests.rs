@@ -13,7 +13,13 @@ impl Member {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         let disk = root.path().canonicalize().unwrap().join("data disk");
-        let member = Self { file: root.path().join("etc/membership"), data: disk.join("rialto"), disk, is_blank: false, _root: root };
+        let member = Self {
+            file: root.path().join("etc/membership"),
+            data: disk.join("rialto"),
+            disk,
+            is_blank: false,
+            _root: root,
+        };
         fs::create_dir_all(&member.data).unwrap();
         fs::write(member.data.join(CLUSTER_FILE), "").unwrap();
         write_record(&member.file, &member.data, Some("old".into()), ClusterId([1; 16]), &member.mounts(true)).unwrap();
