@@ -112,12 +112,24 @@ fn end_strays_now(data: &Path, former: Option<&Path>) -> io::Result<Ended> {
 
     let sockets = NamedSockets::of_namespace();
     helpers.retain(|helper| helper.is_unattended(&sockets));
-    let is_own = |helper: &Helper| {
-        let has_own_path = helper.origin == data || Some(helper.origin.as_path()) == former;
-        (has_own_path || helper.has_moved_to(data)) && !helper.has_private_files()
-    };
-    let (strays, neighbours): (Vec<Helper>, Vec<Helper>) = helpers.into_iter().partition(is_own);
-    let has_neighbour = !neighbours.is_empty();
+    let is_own =
+        |helper: &Helper| helper.origin == data || Some(helper.origin.as_path()) == former || helper.has_moved_to(data);
+    let (mut strays, neighbours): (Vec<Helper>, Vec<Helper>) = helpers.into_iter().partition(is_own);
+
+    // The same path may hold a neighbour's directory in another mount namespace, or a disk that was detached under its
+    // tasks and may return.
+    let hidden: BTreeSet<PathBuf> =
+        strays.iter().filter(|helper| helper.has_private_files()).map(|helper| helper.origin.clone()).collect();
+    strays.retain(|helper| !hidden.contains(&helper.origin));
+    for origin in &hidden {
+        tracing::warn!(
+            "processes of a peer in {} keep running, because their files are still there in another mount namespace; \
+             to stop them, mount their disk elsewhere and run `rialtod --stop-tasks --data DIR` with their directory",
+            origin.display()
+        );
+    }
+
+    let has_neighbour = !neighbours.is_empty() || !hidden.is_empty();
     if strays.is_empty() {
         return Ok(Ended { has_neighbour, ..Ended::default() });
     }
