@@ -10,24 +10,30 @@ use nix::unistd::{Group, User};
 
 /// The group that the package and the archive create.
 const SOCKET_GROUP: &str = "rialto";
+/// No other program uses this directory. It may be the root of a disk, which is readable by all and not empty.
+const OWN_DIRECTORY: &str = "/var/lib/rialto";
 
 /// Replaces the inherited umask, because tasks see files that the peer creates, such as `resolv.conf` and new volumes.
 ///
 /// A stricter umask has also kept the machine's other users out of those files. The data directory takes that over.
 pub fn reset_umask(data: &Path) {
     let inherited = umask(Mode::from_bits_truncate(0o022));
-    if let Err(error) = restrict(data, inherited.bits()) {
-        tracing::warn!(%error, "cannot apply the umask to {}; check who can read that directory", data.display());
+    if let Err(error) = restrict(data, withheld_from(data, inherited.bits())) {
+        tracing::warn!(%error, "cannot change the mode of {}; check who can read that directory", data.display());
     }
 }
 
-/// Takes away the permissions that `inherited` withholds and the usual umask grants.
-fn restrict(directory: &Path, inherited: u32) -> io::Result<()> {
+/// Another directory may be shared, so it loses only what the inherited umask withholds and the usual one grants.
+fn withheld_from(data: &Path, inherited: u32) -> u32 {
+    if data == Path::new(OWN_DIRECTORY) { 0o077 } else { inherited & 0o055 }
+}
+
+fn restrict(directory: &Path, withheld: u32) -> io::Result<()> {
     let mode = fs::metadata(directory)?.mode() & 0o7777;
-    let restricted = mode & !(inherited & 0o055);
+    let restricted = mode & !withheld;
     if restricted != mode {
         fs::set_permissions(directory, Permissions::from_mode(restricted))?;
-        tracing::info!("changed the mode of {} to {restricted:o}, as the umask demands", directory.display());
+        tracing::info!("changed the mode of {} to {restricted:o}, to keep other users out", directory.display());
     }
     Ok(())
 }
@@ -61,7 +67,7 @@ mod tests {
             [(0o775, 0o022, 0o775), (0o755, 0o027, 0o750), (0o755, 0o077, 0o700), (0o700, 0o000, 0o700)]
         {
             fs::set_permissions(&directory, Permissions::from_mode(before)).unwrap();
-            restrict(directory.path(), inherited).unwrap();
+            restrict(directory.path(), withheld_from(directory.path(), inherited)).unwrap();
             assert_eq!(fs::metadata(&directory).unwrap().mode() & 0o777, after);
         }
     }
