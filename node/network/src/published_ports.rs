@@ -24,9 +24,10 @@ use tokio::task::JoinHandle;
 
 use super::departures::Departures;
 use super::ingress::{IDLE_PORTS, PortMap, Tasks, chain_of};
+use super::netlink::Address;
 use super::ping::RoundTrip;
 use super::ruleset::Ruleset;
-use super::split_port::{RESOLVER_PORT, SplitPort};
+use super::split_port::{OwnAddresses, RESOLVER_PORT, SplitPort};
 use super::{DNS_PORT, tcp_proxy, udp_relay};
 
 /// The most concurrent proxied connections or UDP clients per port or range.
@@ -100,7 +101,7 @@ impl PublishedPorts {
 
     /// Opens the ports in `wanted` and closes all others. `own` lists the machine's addresses, except its gateway
     /// address.
-    pub async fn open(&mut self, wanted: &PortMap, own: &[IpAddr]) {
+    pub async fn open(&mut self, wanted: &PortMap, own: &[Address]) {
         let unwanted: Vec<HostPorts> = self.open.keys().filter(|ports| !wanted.contains_key(ports)).cloned().collect();
         for mut entry in unwanted.iter().filter_map(|ports| self.open.remove(ports)) {
             let proxies = entry.take_proxies();
@@ -122,11 +123,12 @@ impl PublishedPorts {
             entry.tasks.send_if_modified(|held| std::mem::replace(held, tasks.clone()) != *tasks);
         }
         if self.open.iter().any(|(ports, entry)| !entry.is_complete(ports)) {
-            self.bind_missing(own);
+            let own = OwnAddresses::new(own, &self.floating);
+            self.bind_missing(&own);
         }
     }
 
-    fn bind_missing(&mut self, own: &[IpAddr]) {
+    fn bind_missing(&mut self, own: &OwnAddresses) {
         let mut budget = Budget::new(self.held_max, &self.open);
         for (ports, entry) in self.open.iter_mut().filter(|(ports, entry)| !entry.is_complete(ports)) {
             let mut failed = None;
@@ -235,7 +237,7 @@ impl Entry {
         &mut self,
         ports: &HostPorts,
         number: u16,
-        own: &[IpAddr],
+        own: &OwnAddresses,
         is_floating: bool,
         round_trip: &RoundTrip,
         departures: &Departures,
@@ -248,13 +250,13 @@ impl Entry {
             round_trip: round_trip.clone(),
         };
         let start = |socket: OwnedFd| serve(kind, socket, backends.clone(), departures);
-        let bind_at = |ip: IpAddr| bind(kind, (ip, number).into(), Sharing::None, true);
+        let bind_at = |ip: IpAddr| bind(kind, own.at(ip, number), Sharing::None, true);
 
         if !self.split.contains_key(&number) {
             let socket = match (ports.ip, number) {
                 (Some(ip), _) if is_floating => bind(kind, (ip, number).into(), Sharing::Floating, true),
                 (Some(ip), _) => bind_at(ip),
-                (None, DNS_PORT) => bind_shared_with_dns(kind, DNS_PORT, own),
+                (None, DNS_PORT) => bind_shared_with_dns(kind, DNS_PORT, &own.ips),
                 // The host's resolver may be down at this moment, so its port is always split.
                 (None, RESOLVER_PORT) => Err(io::ErrorKind::AddrInUse.into()),
                 (None, _) => bind_all(kind, number, Sharing::None),
@@ -269,14 +271,14 @@ impl Entry {
 
             let can_split = match ports.ip {
                 Some(ip) => number == RESOLVER_PORT && ip.is_loopback(),
-                None => number != DNS_PORT && !own.is_empty() && !is_taken(&bind_at(UNUSED_ADDRESS.into())),
+                None => number != DNS_PORT && !own.ips.is_empty() && !is_taken(&bind_at(UNUSED_ADDRESS.into())),
             };
             if error.kind() != io::ErrorKind::AddrInUse || !can_split || self.split.len() >= SPLIT_MAX {
                 return Err(error);
             }
         }
 
-        let addresses = if ports.ip.is_some() { ports.ip.as_slice() } else { own };
+        let addresses = if ports.ip.is_some() { ports.ip.as_slice() } else { own.ips.as_slice() };
         let split = self.split.entry(number).or_default();
         split.update(number, addresses, Instant::now(), bind_at, start);
         if split.proxies.is_empty() { Err(io::ErrorKind::AddrInUse.into()) } else { Ok(()) }
@@ -471,7 +473,8 @@ mod tests {
         let number = program.local_addr().unwrap().port();
         let ports = HostPorts::one(number, "tcp");
         let mut published_ports = PublishedPorts::new(Departures::default(), RoundTrip::default());
-        published_ports.open(&BTreeMap::from([(ports.clone(), Tasks::new())]), &[theirs, ours]).await;
+        let own = [theirs, ours].map(|ip| Address { ip, prefix: 8, link: 1, has_hops: false });
+        published_ports.open(&BTreeMap::from([(ports.clone(), Tasks::new())]), &own).await;
         assert_eq!(published_ports.held(), BTreeSet::from([ports.clone()]));
         assert_eq!(published_ports.reports()[&ports].ceded, [theirs]);
 

@@ -167,7 +167,7 @@ impl Reconciler {
         let behind = ingress::behind(apps, &desired_ports);
         self.departures.update(live.clone(), &behind);
         let own: Vec<IpAddr> = self.routes.own.iter().map(|own| own.ip).collect();
-        self.published_ports.open(&desired_ports, &own).await;
+        self.published_ports.open(&desired_ports, &self.routes.own).await;
         let held = self.published_ports.held();
         let (sealed, twins) = (&self.routes.sealed, &self.twins());
         let desired = Desired {

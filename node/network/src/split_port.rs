@@ -2,12 +2,14 @@
 //!
 //! A socket at all addresses cannot exist beside that program's, and would lock it out as soon as it restarts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
+
+use super::netlink::Address;
 
 /// The port of the host's resolver. systemd-resolved has it at 127.0.0.53 and 127.0.0.54, which no interface lists.
 pub const RESOLVER_PORT: u16 = 53;
@@ -15,6 +17,42 @@ pub const RESOLVER_PORT: u16 = 53;
 const CEDED_FOR: Duration = Duration::from_secs(30);
 /// The most addresses that get a socket. The kernel forwards IPv4 traffic at the others too.
 const SOCKETS_MAX: usize = 64;
+
+/// The addresses at which a port of this machine can be reached.
+pub struct OwnAddresses {
+    pub ips: Vec<IpAddr>,
+    /// The interface of each link-local address, without which it cannot be bound.
+    scopes: BTreeMap<IpAddr, u32>,
+}
+
+impl OwnAddresses {
+    /// `own` lacks the floating addresses, although another program may listen at one.
+    pub fn new(own: &[Address], floating: &[Ipv4Addr]) -> Self {
+        let is_scoped = |one: &&Address| matches!(one.ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        let (scoped, plain): (Vec<&Address>, Vec<&Address>) = own.iter().partition(is_scoped);
+
+        // The link of a container has only a link-local address, and many of them would use up the sockets.
+        let links: BTreeSet<u32> = plain.iter().map(|one| one.link).collect();
+        let mut scopes = BTreeMap::new();
+        for one in scoped.iter().filter(|one| links.contains(&one.link)) {
+            scopes.entry(one.ip).or_insert(one.link);
+        }
+
+        let mut ips: Vec<IpAddr> = plain.iter().map(|one| one.ip).collect();
+        ips.extend(scopes.keys().copied());
+        ips.extend(floating.iter().copied().map(IpAddr::V4));
+        Self { ips, scopes }
+    }
+
+    /// What a socket binds to get the port `number` at `ip`.
+    pub fn at(&self, ip: IpAddr, number: u16) -> SocketAddr {
+        let mut address = SocketAddr::new(ip, number);
+        if let (SocketAddr::V6(address), Some(link)) = (&mut address, self.scopes.get(&ip)) {
+            address.set_scope_id(*link);
+        }
+        address
+    }
+}
 
 #[derive(Default)]
 pub struct SplitPort {
@@ -51,9 +89,11 @@ impl SplitPort {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                     self.ceded.insert(*ip, now);
                 }
-                // Some addresses cannot be bound, such as an IPv6 address that is still tentative.
-                Err(_) => {}
-                Ok(_) if is_ceded => {}
+                _ if is_ceded => {}
+                // Some addresses cannot be bound, such as a tentative one, or a floating one at another machine.
+                Err(_) => {
+                    self.ceded.remove(ip);
+                }
                 Ok(socket) => {
                     self.ceded.remove(ip);
                     if self.proxies.len() < SOCKETS_MAX {
@@ -68,6 +108,15 @@ impl SplitPort {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn link_local_and_floating_addresses_count_but_those_of_containers_do_not() {
+        let address = |ip: &str, link| Address { ip: ip.parse().unwrap(), prefix: 24, link, has_hops: false };
+        let own = [address("192.0.2.1", 2), address("fe80::1", 2), address("fe80::7", 7)];
+        let own = OwnAddresses::new(&own, &[Ipv4Addr::new(192, 0, 2, 9)]);
+        let bound: Vec<String> = own.ips.iter().map(|ip| own.at(*ip, 53).to_string()).collect();
+        assert_eq!(bound, ["192.0.2.1:53", "[fe80::1%2]:53", "192.0.2.9:53"]);
+    }
 
     #[tokio::test]
     async fn another_program_keeps_its_address_while_it_restarts() {
