@@ -289,10 +289,15 @@ impl Entry {
             return PortReport { state: PortState::Absent, ..PortReport::default() };
         }
 
+        // Nothing else would tell the user why a port that looks free stays closed.
+        let resolver = self.split.get(&RESOLVER_PORT);
+        let is_resolvers = resolver.is_some_and(|split| split.ceded.keys().any(IpAddr::is_loopback));
+        let cure = if is_resolvers { " (if that resolver has stopped for good, restart rialtod)" } else { "" };
+
         if let Some((number, error)) = &self.failure {
             let mut missing: Vec<u16> = ports.numbers().filter(|number| !self.holds(*number)).collect();
             let reason = match ports.following {
-                0 => error.clone(),
+                0 => format!("{error}{cure}"),
                 _ => format!("{} of the ports are missing; port {number}: {error}", missing.len()),
             };
             missing.truncate(MISSING_MAX);
@@ -303,7 +308,7 @@ impl Entry {
         if let Some((number, split)) = self.split.iter().find(|(_, split)| !split.ceded.is_empty()) {
             report.ceded = split.ceded.keys().copied().collect();
             let places: Vec<String> = report.ceded.iter().map(|ip| SocketAddr::new(*ip, *number).to_string()).collect();
-            report.reason = Some(format!("another program keeps {}", places.join(", ")));
+            report.reason = Some(format!("another program keeps {}{cure}", places.join(", ")));
         }
         report
     }
