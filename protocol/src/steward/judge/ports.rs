@@ -105,8 +105,9 @@ pub(super) fn judge_ports(case: &Case<'_>, facts: &dyn Facts, age_ms: u64, ready
             let is_waiting = match (is_doomed, census.awaited.is_empty()) {
                 (false, is_complete) => !is_complete && waited_ms < REPORT_MS,
                 (true, false) => ready_ms < CONFIRMATION_MS,
-                // The machine that has the port's address need not be a witness.
-                (true, true) if target.is_revised => ports.ip.is_some() && waited_ms < REPORT_MS,
+                // A report may be as old as the last attempt, and the machine that has the port's address need not be
+                // a witness.
+                (true, true) if target.is_revised => waited_ms < RETRY_MS,
                 // The user may have stopped the other program just before repeating the deploy.
                 (true, true) => age_ms < census.retry_ms(),
             };

@@ -364,18 +364,19 @@ fn with_blocked_port(timers: &mut Timers) -> Scene {
 fn a_new_port_fails_the_change_only_if_no_machine_can_bind_it() {
     let timers = &mut Timers::default();
     let mut scene = with_blocked_port(timers);
-    let end = scene.end(5_000, timers);
+    assert!(scene.waiting(5_000, timers).look_ms.is_some(), "the machine tries again first");
+    let end = scene.end(12_000, timers);
     assert_eq!(end.ending, Ending::Failed);
     assert!(end.reason.unwrap().starts_with("no machine can bind port 53/udp of shop.web: on m1: in use"));
 
     scene.census.unknown.push("older".into());
-    let end = scene.end(5_000, timers);
+    let end = scene.end(12_000, timers);
     assert_eq!(end.ending, Ending::Succeeded);
     assert_eq!(end.warnings[1], "it is not known whether port 53/udp of shop.web is open on older");
 
     scene.census.unknown.clear();
     scene.census.reports.push(("m2".into(), PortReport { state: PortState::Bound, ..PortReport::default() }));
-    let end = scene.end(5_000, timers);
+    let end = scene.end(12_000, timers);
     assert_eq!(end.ending, Ending::Succeeded);
     assert_eq!(end.warnings, ["cannot bind port 53/udp of shop.web on m1: in use"]);
 }
