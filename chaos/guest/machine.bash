@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Boots a root file system in QEMU. The emulator and the kernel are Debian's packages, unpacked into target/guest.
-# The caller runs in the project's root, and sets SECONDS_MAX, MEMORY and DISK.
+# The caller runs in the project's root, and sets SECONDS_MAX, MEMORY and DISK. With PACKAGE, it needs no built programs.
 
 readonly guest=$PWD/chaos/guest target=${CARGO_TARGET_DIR:-$PWD/target}
 readonly built=${RIALTO_BINS:-$target/release} packages=$target/guest
@@ -17,7 +17,7 @@ for program in apt-get dpkg mke2fs strip nft; do
   command -v "$program" >/dev/null || skip "$program is missing; run scripts/setup"
 done
 for program in rialtod rialto; do
-  [[ -x $built/$program ]] || fail "$built/$program is missing: make build"
+  [[ -n ${PACKAGE-} || -x $built/$program ]] || fail "$built/$program is missing: make build"
 done
 busybox=$(command -v busybox) || skip "busybox is missing: apt-get install busybox-static"
 ! ldd "$busybox" >/dev/null 2>&1 || skip "$busybox needs libraries: apt-get install busybox-static"
@@ -71,8 +71,16 @@ if ! command -v "${emulator[0]}" >/dev/null; then
     "$usr/bin/qemu-system-x86_64" -L "$usr/share/qemu" -L "$usr/share/seabios")
 fi
 
-modules=$(echo "$packages"/kernel/lib/modules/*)
-release=${modules##*/}
+# Usage: use_kernel DIRECTORY
+# Makes the guest boot the kernel that is installed or unpacked there.
+use_kernel() {
+  modules=$(echo "$1"/lib/modules/*)
+  release=${modules##*/}
+  kernel=$1/boot/vmlinuz-$release
+  # Debian 13 compresses the modules.
+  suffix=$(sed -n 's/.*virtio_blk\.//p' <(ls "$modules/kernel/drivers/block"))
+}
+use_kernel "$packages/kernel"
 
 # Usage: give_modules ROOT PATH...
 # Copies the kernel's modules at these paths into a root.
@@ -137,6 +145,42 @@ give_peer_system() {
   cp "$guest/$2" "$root/usr/sbin/checks"
 }
 
+host_suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
+
+# Creates the root for `give_debian`. The host's apt downloads the packages, and their scripts run without a network.
+debian_root() {
+  local root=$1.part sources=()
+  rm -rf --one-file-system "$root"
+  unshare --mount debootstrap --variant=minbase "$suite" "$root" >"$work/apt" 2>&1 || return
+  rm -f "$root"/var/cache/apt/archives/*.deb
+
+  # The host has no package lists of another release, but debootstrap has left one.
+  [[ $suite = "$host_suite" ]] || sources=(-o "Dir::Etc::sourcelist=$root/etc/apt/sources.list"
+    -o Dir::Etc::sourceparts=- -o "Dir::State::lists=$root/var/lib/apt/lists")
+  mkdir -p "$root/downloads/partial"
+  apt-get install -qq -y --download-only --no-install-recommends -o APT::Sandbox::User=root "${sources[@]}" \
+    -o "Dir::State::status=$root/var/lib/dpkg/status" -o "Dir::Cache::archives=$root/downloads" \
+    -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache= "${wanted[@]}" >"$work/apt" 2>&1 || return
+  rm -f "$root"/var/lib/apt/lists/*_*
+
+  printf '#!/bin/sh\nexit 101\n' | install /dev/stdin "$root/usr/sbin/policy-rc.d"
+  DEBIAN_FRONTEND=noninteractive unshare --net --pid --fork --root "$root" --mount-proc \
+    sh -c 'apt-get install -qq -y -o Dpkg::Options::=--force-unsafe-io /downloads/*.deb' \
+    >"$work/apt" 2>&1 || fail "cannot install the guest's packages: $(tail "$work/apt")"
+  rm -r "$root/downloads" "$root/usr/sbin/policy-rc.d"
+  mv "$root" "$1"
+}
+
+# Usage: give_debian ROOT SUITE PACKAGE...
+# Creates a root of this Debian release. The original is kept for the next run.
+give_debian() {
+  local suite=$2 wanted=("${@:3}") base
+  ((EUID == 0)) || skip "creating a Debian root needs root"
+  base=$packages/$suite-$(echo "${wanted[*]}" | cksum | cut -d ' ' -f 1)
+  obtain "$base" debian_root
+  cp -a "$base" "$1"
+}
+
 # Usage: emulate QEMU_OPTION...
 # Runs the guest until it stops, and sets `ended` to the emulator's exit code.
 emulate() {
@@ -145,8 +189,8 @@ emulate() {
   : >"$work/results"
   "${emulator[@]}" -accel "${GUEST_ACCEL:-tcg}" -M pc -cpu max -m "$MEMORY" \
     -nodefaults -no-user-config -no-reboot -display none -nic none \
-    -kernel "$packages/kernel/boot/vmlinuz-$release" -initrd "$work/initramfs" \
-    -append "console=ttyS0 quiet panic=-1 random.trust_cpu=on mitigations=off" \
+    -kernel "$kernel" -initrd "$work/initramfs" \
+    -append "console=ttyS0 quiet panic=-1 random.trust_cpu=on mitigations=off cryptomgr.notests" \
     -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" "$@" \
     -serial "file:$work/console" -serial "file:$work/results" </dev/null 2>"$work/emulator" &
   machine=$!
@@ -170,7 +214,7 @@ boot() {
   # The initramfs mounts the disk and runs its /sbin/init.
   mkdir -p "$early"/{dev,proc,root}
   give_busybox "$early"
-  give_modules "$early" drivers/virtio drivers/block/virtio_blk.ko
+  give_modules "$early" drivers/virtio "drivers/block/virtio_blk.$suffix"
   cp -L "$guest/init" "$early/init"
   (cd "$early" && find . | "$busybox" cpio -o -H newc 2>/dev/null) >"$work/initramfs"
 
@@ -186,4 +230,38 @@ boot() {
   tail -n 60 "$work/console" >&2 || true
   cat "$work/emulator" >&2
   fail "FAILED"
+}
+
+require_native_peers() {
+  local device
+  ((EUID == 0)) || skip "the native peers need root"
+  for device in /dev/{fuse,loop-control,net/tun}; do
+    [[ -e $device ]] || skip "$device is missing"
+  done
+  command -v jq >/dev/null || skip "jq is missing: apt-get install jq"
+}
+
+# The native peers' cgroups are all that outlives their namespaces.
+remove_native_cgroups() {
+  local peer
+  while read -r peer; do
+    for _ in {1..20}; do
+      if find /sys/fs/cgroup -depth -type d -path "*/rialto*/$peer*" -delete 2>/dev/null; then break; fi
+      sleep 0.5
+    done
+  done <"$work/peers"
+  rmdir /sys/fs/cgroup/{,*/}rialto{,-spare} 2>/dev/null || true
+}
+
+# Usage: boot_beside_peers ROOT SCRIPT ARGUMENT...
+# Like `boot`, but a script of this directory starts the emulator and native peers; see native.bash. It gets the work
+# directory, the arguments and the emulator's command. Its network has no uplink, and all its processes end with it.
+boot_beside_peers() {
+  : >"$work/peers"
+  # shellcheck disable=SC2317 # The trap calls it.
+  clean_up() { remove_native_cgroups; }
+  emulator=(unshare --net --pid --mount-proc --kill-child "$guest/$2" "$work" "${@:3}" "${emulator[@]}")
+  # Emulated vector instructions are slower than the code that programs use without them.
+  boot "$1" -smp 1 -cpu qemu64 \
+    -netdev tap,id=switch,ifname=guest,script=no,downscript=no -device virtio-net-pci,netdev=switch,romfile=
 }
