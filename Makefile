@@ -18,6 +18,7 @@
 # make macos        type-check the CLI for macOS
 # make guest        cgroup v2, AppArmor and NFS, in a virtual machine (GUEST_ACCEL=kvm if available)
 # make guest-hosts  firewalld, ufw, dnsmasq and Docker beside a peer, in a virtual machine with Debian
+# make guest-debian   the package on Debian 13 with networkd and resolved, in a virtual machine (CHECKS="NAME...")
 # make guest-volumes  a mirrored volume at memory limits and across power losses, in a virtual machine (GUEST_MINUTES)
 # make fuzz         coverage-guided fuzzing of the parsers, a minute each (FUZZ_SECONDS, FUZZ="TARGET...")
 # make faults       30 minutes of random faults on five real peers (RIALTO_SOAK_MINUTES, RIALTO_SOAK_SEED)
@@ -52,7 +53,7 @@ cargo-for-arch = $(if $(filter $(NATIVE_ARCH),$(ARCH)),cargo,scripts/cross $(ARC
 setup-arch = $(if $(filter $(NATIVE_ARCH),$(ARCH)),setup-build,setup-cross)
 
 .PHONY: build install demo check test lab examples upgrade guest fuzz faults model soak bench bench-locks openb yardstick size
-.PHONY: deb dist guest-hosts guest-volumes macos package-test foreign-package-test verify setup setup-build setup-cross
+.PHONY: deb dist guest-debian guest-hosts guest-volumes macos package-test foreign-package-test verify setup setup-build setup-cross
 .PHONY: incidents lint try setup-demo clean
 
 build: setup-build
@@ -133,6 +134,9 @@ guest: setup build
 
 guest-hosts: setup build
 	chaos/guest/hosts
+
+guest-debian: setup build
+	chaos/guest/debian $(CHECKS)
 
 guest-volumes: setup build
 	chaos/guest/volumes

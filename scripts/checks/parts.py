@@ -138,6 +138,7 @@ VERIFY = [
     shipped("examples-shared-files", "chaos/guest/shared-files"),
     shipped("guest-limits", "chaos/guest/run"),
     shipped("guest-hosts", "chaos/guest/hosts"),
+    shipped("guest-debian", "chaos/guest/debian"),
     shipped("guest-volume-faults", "chaos/guest/volumes faults"),
     # An emulated minute can take several real ones. `make guest-volumes` runs for 30.
     shipped("guest-volume-pressure", "GUEST_MINUTES=5 chaos/guest/volumes pressure"),

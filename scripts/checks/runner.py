@@ -17,6 +17,7 @@ PART_SECONDS_MAX = 40 * 60
 # A part does not inherit these variables, which would narrow its tests or hide its failures.
 WITHHELD = {
     "FUZZ",
+    "GUEST_PACKAGE",
     "GUEST_POWER_LOSSES",
     "INSTA_UPDATE",
     "KEEP",
