@@ -138,7 +138,8 @@ impl From<Error> for Failure {
             Error::NoPeer(tried) => {
                 let forbidden = tried.iter().any(|tried| tried.forbidden);
                 let hint = if forbidden {
-                    "no permission to open the peer's socket; run as root or join the socket's group"
+                    "no permission to open the peer's socket; run as root, or join the socket's group, usually with \
+                     `usermod -aG rialto USER`, and log in again"
                 } else if tried.iter().any(|tried| tried.endpoint.starts_with("https://")) {
                     "check that the peers run with --api-tls; if their addresses or root have changed, get a new \
                      connect string, or pass the root with --api-ca"
@@ -146,6 +147,7 @@ impl From<Error> for Failure {
                     "start a local peer with `rialtod`, or select another with --api URL (RIALTO_API) or \
                          --socket PATH"
                 };
+                let hint = crate::service::waiting_reason(&tried).unwrap_or_else(|| hint.into());
                 Failure::new(exit, Error::NoPeer(tried).to_string()).hint(hint)
             }
             Error::Refused(body) => {

@@ -206,11 +206,20 @@ pub struct Setup {
     enabled: Enabled,
     certificates: Option<certificates::CurrentCertificates>,
     proxy: Option<Proxy>,
+    has_tried: Option<tokio::sync::watch::Receiver<bool>>,
 }
 
 impl From<State> for Setup {
     fn from(state: State) -> Self {
-        Self { state, token_key: None, snapshots: None, enabled: Enabled::default(), certificates: None, proxy: None }
+        Self {
+            state,
+            token_key: None,
+            snapshots: None,
+            enabled: Enabled::default(),
+            certificates: None,
+            proxy: None,
+            has_tried: None,
+        }
     }
 }
 
@@ -224,6 +233,12 @@ impl Setup {
     #[doc(hidden)]
     pub fn with_snapshots(self, snapshots: Option<Snapshots>) -> Self {
         Self { snapshots, ..self }
+    }
+
+    /// Lets `doctor` tell whether this machine has tried a container. `None` if it runs none.
+    #[doc(hidden)]
+    pub fn with_trials(self, has_tried: Option<tokio::sync::watch::Receiver<bool>>) -> Self {
+        Self { has_tried, ..self }
     }
 
     /// Lets the API report the traffic of this machine's proxy.
@@ -264,6 +279,8 @@ struct Api {
     /// `None` if this machine runs no containers.
     snapshots: Option<Snapshots>,
     proxy: Option<Proxy>,
+    /// Whether this machine has tried a container. `None` if it runs none.
+    has_tried: Option<tokio::sync::watch::Receiver<bool>>,
     watches: Watches,
     result_watches: apps::results::ResultWatches,
     listings: confined_runs::Listings,
@@ -296,8 +313,12 @@ impl std::ops::Deref for Api {
 impl Api {
     /// Wraps data that is already known in a response.
     async fn answer_with<T: Send + Serialize + 'static>(&self, data: T) -> Result<Json<Envelope<T>>, Problem> {
-        let seen = self.handle.read(|brain, now| (now.wall, brain.view(now).members_seen()));
-        let (as_of, members_seen) = seen.await.ok_or_else(Problem::going_down)?;
+        let seen = self.handle.read(|brain, now| {
+            let view = brain.view(now);
+            (now.wall, view.members_seen(), view.members_known())
+        });
+        let (as_of, members_seen, members_known) = seen.await.ok_or_else(Problem::going_down)?;
+        http::minority::note(members_seen, members_known);
         Ok(Json(Envelope { as_of, members_seen, data }))
     }
 }
@@ -364,7 +385,7 @@ pub fn router(state: State) -> Router {
 
 /// Like [`router`], with the dependencies that [`State`] lacks.
 pub fn router_with(setup: Setup) -> Router {
-    let Setup { state, token_key, snapshots, enabled, certificates, proxy } = setup;
+    let Setup { state, token_key, snapshots, enabled, certificates, proxy, has_tried } = setup;
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
     let audit = audit::Audit::new(state.me, state.machine.clone(), enabled.operations.then_some(&state.here.data));
@@ -399,6 +420,7 @@ pub fn router_with(setup: Setup) -> Router {
         certificates,
         snapshots,
         proxy,
+        has_tried,
         watches,
         result_watches: Default::default(),
         listings: Default::default(),
@@ -446,6 +468,7 @@ fn routes_with_middleware(api: Arc<Api>) -> Router {
         .layer(from_fn_with_state(authorizer, http::authorize::authorize))
         .layer(from_fn_with_state(api.clone(), http::stamp::stamp))
         .with_state(api)
+        .layer(from_fn(http::minority::mark))
         .layer(from_fn_with_state((authenticator, validity), http::auth::authenticate))
         .layer(from_fn_with_state(audit, audit::requests::record))
         .layer(from_fn_with_state(requests, metrics::measure))

@@ -164,6 +164,11 @@ impl Copies {
         let _ = timeout(ADOPTION_TIMEOUT, all_report).await;
     }
 
+    /// Tries whether this machine can store and mount a volume.
+    pub async fn try_volume(&self) -> crate::Trial {
+        crate::trial::run(&self.0.settings).await
+    }
+
     /// Returns whether this machine has a copy of the volume, or an order for one.
     pub fn has(&self, volume: VolumeId) -> bool {
         lock(&self.0.table).entries.contains_key(&volume)
@@ -381,6 +386,12 @@ pub fn end_orphans(data: &Path) {
             Err(error) => warn!(volume = %layout.volume.hex(), %error, "cannot stop a copy"),
         }
     }
+}
+
+/// Removes the mounts of a copy whose process has ended and whose directory `dir` was deleted. It blocks.
+pub fn unmount_lost_copy(dir: &Path) -> io::Result<()> {
+    let layout = Layout::of_dir(dir).ok_or(io::ErrorKind::InvalidInput)?;
+    launch::clear_mounts(&layout)
 }
 
 /// A mounted snapshot. The mount is detached when this value is dropped or the daemon ends. A task that has bound the

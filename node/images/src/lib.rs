@@ -130,6 +130,9 @@ const LAYERS_MAX: usize = 500;
 /// The most concurrent blob downloads across all images.
 const BLOBS_AT_ONCE_MAX: usize = 8;
 
+/// The words with which an error says that this machine's disk has no room for a download.
+pub const NO_SPACE: &str = "not enough disk space";
+
 /// The reason why an image is invalid or unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
@@ -437,6 +440,12 @@ impl Images {
     fn keep(&self, place: &Path, bytes: &[u8]) -> io::Result<()> {
         let incoming = self.incoming()?;
         atomic_file::replace(place, &incoming.path().join("file"), bytes, Durability::OldOrNew)
+    }
+
+    /// The directory of temporary files, which is on the file system of the layers and is emptied at each start.
+    #[doc(hidden)]
+    pub fn temporary_files(&self) -> PathBuf {
+        self.path("incoming")
     }
 
     /// Creates a temporary directory in `incoming/`.

@@ -127,7 +127,9 @@ impl Peer {
         let stop = CancellationToken::new();
         let ended = driver.start_with(brain, restored, store, ports, stop.clone());
 
-        let listen = mesh.listening().first().copied().unwrap_or(config.listen);
+        // The mesh knows the port that it got. It lists each address of the machine in place of a wildcard.
+        let port = mesh.listening().first().unwrap_or(&config.listen).port();
+        let listen = SocketAddr::new(config.listen.ip(), port);
         let describe =
             Arc::new(Describe::new(&config, listen.port(), described.clone(), network.as_ref().map(Network::range)));
         let sources = network.as_ref().map(Network::sources).unwrap_or_default();
@@ -158,8 +160,10 @@ impl Peer {
 
         // The brain must get the machine's description before any other input.
         components.introduce_machine(place).await;
+        let mut trial = sessions.clone().map(|sessions| services::trials::start(&cx, sessions));
 
-        // The proxy and the task network.
+        // The proxy and the task network. Its trial runs beside the following steps.
+        let network_tried = services::network_fitness::start(&cx, components.network.clone());
         let mut bound = listeners.ports();
         bound.proxy.ports = proxy.ports;
         let (proxy, proxy_events) = services::routes::start(&cx, proxy.settings, secrets.clone());
@@ -174,7 +178,9 @@ impl Peer {
             let _ = services::volume_scan::start(&cx, sessions).await;
         }
         let _ = copy_service.report_to(&cx).await;
-        executor::forward_reports(&cx, reports, logs.clone(), sessions.clone());
+        // The peer bids once it knows its tasks, and must know by then what its network lacks.
+        let _ = network_tried.await;
+        executor::forward_reports(&cx, reports, logs.clone(), sessions.clone(), trial.clone());
 
         let locks = components.start_lock_replica(&data_dir, &copy_service);
         leases.start(&cx, leases_wanted, locks.clone(), deadlines);
@@ -189,6 +195,7 @@ impl Peer {
                 .signing_tokens(token_key)
                 .with_proxy(proxy.clone())
                 .with_snapshots(snapshots)
+                .with_trials(trial.as_ref().map(|trial| trial.has_result.clone()))
                 .controlling_pools()
                 .running_operations(listeners.certificates())
                 .backing_up_cluster(),
@@ -200,6 +207,9 @@ impl Peer {
         let dispatch = Dispatch { mesh_events, brain: from_mesh, router: router.clone(), locks: locks.clone() };
         adapters::network::start(&cx, &mesh, dispatch);
         components.open_etcd_api(locks, &mut listeners);
+        if let Some(trial) = &mut trial {
+            trial.reported_or_late().await;
+        }
         let serving = listeners.open(&cx, &router);
         if let Some(sockets) = workload_sockets {
             serving.spawn(api::serve_workloads(router.clone(), sockets, cx.closing.clone()));
@@ -281,13 +291,14 @@ impl Components<'_> {
         is_idle: Arc<dyn Fn() -> bool + Send + Sync>,
     ) -> Option<TaskNetwork> {
         let network = self.network.clone()?;
+        let sessions = self.sessions.clone()?;
         network.set_packet_settings(packets);
 
         let tunnel = TunnelService { network: network.clone(), mesh: self.mesh.clone() };
         let listen = SocketAddr::new(self.config.listen.ip(), self.listen.port());
         tunnel.start(self.cx, listen, self.volume_listen.port()).await;
 
-        let kept = task_network::keep(self.cx, network.clone(), listeners, self.etcd.map(|etcd| etcd.port()));
+        let kept = task_network::keep(self.cx, network.clone(), sessions, listeners, self.etcd.map(|etcd| etcd.port()));
         Some(TaskNetwork { network, kept, is_idle })
     }
 

@@ -91,8 +91,9 @@ impl View<'_> {
             return None;
         }
         let block = self.brain.index().volumes.copies.get(&volume.id);
+        let is_able = |peer: &PeerId| self.is_up_now(peer) && self.mount_obstacle(peer).is_none();
         let has_copy =
-            block.is_some_and(|block| block.copies().any(|(peer, _)| block.is_usable(&peer) && self.is_up_now(&peer)));
+            block.is_some_and(|block| block.copies().any(|(peer, _)| block.is_usable(&peer) && is_able(&peer)));
         Some((unqualify(stored).1.into(), has_copy))
     }
 
@@ -112,6 +113,7 @@ impl View<'_> {
             used.0.retain(|_, amount| *amount > 0);
             encode_to(&mut hasher, &(peer, self.is_up_now(peer), machine.draining, &machine.executor, used));
             encode_to(&mut hasher, &(&machine.name, &machine.labels, &machine.capacity, &machine.allows));
+            self.brain.state().lacks(peer).for_each(|(ability, _)| encode_to(&mut hasher, &ability.key()));
         }
         encode_to(&mut hasher, &self.machines_with_full_disk());
         self.namespaces().for_each(|namespace| encode_to(&mut hasher, namespace));
@@ -128,7 +130,9 @@ impl View<'_> {
             }
         }
         for (owner, volume) in index.volumes.iter() {
-            let is_usable = index.volumes.copies.get(&volume.id).map(|block| (block.primary(), block.is_usable(owner)));
+            let block = index.volumes.copies.get(&volume.id);
+            let is_usable =
+                block.map(|block| (block.primary(), block.is_usable(owner) && self.mount_obstacle(owner).is_none()));
             encode_to(&mut hasher, &(owner, &volume.name, volumes::volume_counts(env, owner, volume), is_usable));
         }
         hasher.finalize().as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))

@@ -1,6 +1,7 @@
 //! The workers that run for as long as the peer does. Each has a row in [`rialto_node_runner::Name`].
 //!
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
+//! - `trials` runs test containers, and reports what this machine lacks.
 //! - `usage_monitor` reports the CPU and memory use of tasks, and `disk_monitor` the use under disk limits.
 //! - `traffic` reports the proxy's requests for the services that sleep, autoscale or limit their errors.
 //! - `cache_eviction` deletes the caches of tasks, and `log_retention` their archived logs.
@@ -9,6 +10,8 @@
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
 //! - `task_network` reconciles the task network and serves DNS to tasks, and `addresses` publishes the addresses and
 //!   ports that confine the tasks of other machines.
+//! - `network_fitness` tries the task network, and reports what it lacks.
+//! - `port_reports` reports which published ports the machine could bind, as a part of `task_network`.
 //! - `tunnel` runs the tunnel, keeps its table up to date, and publishes its key.
 //! - `place` reports the machine's network segments, and which members have dialled it.
 //! - `flaps` delays the reports of addresses while a link flaps.
@@ -49,9 +52,11 @@ pub mod leases;
 mod lock_monitor;
 pub mod locks;
 pub mod log_retention;
+pub mod network_fitness;
 pub mod overflow;
 mod permits;
 pub mod place;
+mod port_reports;
 mod registers;
 mod rights;
 pub mod routes;
@@ -64,6 +69,7 @@ pub mod superseded_copies;
 pub mod task_network;
 pub mod tls;
 pub mod traffic;
+pub mod trials;
 pub mod tunnel;
 pub mod usage_monitor;
 pub mod volume_moves;

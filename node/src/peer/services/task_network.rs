@@ -8,6 +8,7 @@ use std::time::Duration;
 use rialto_node_base::background;
 use rialto_node_dns::Dns;
 use rialto_node_driver::updates::Scope;
+use rialto_node_executor::Sessions;
 use rialto_node_network::{DNS_PORT, Network, Reconciler, Separation};
 use rialto_node_runner::{Failure, Name, OrClosed, failed, succeeded};
 use rialto_node_tunnel::client::Tunnel;
@@ -24,6 +25,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::addresses::over_ipv4;
+use super::port_reports::PortReports;
 use crate::peer::context::Context;
 
 /// Interval between checks for the changes that the kernel does not report.
@@ -38,8 +40,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the reconciler and the tasks' DNS server. Both run until `closing` is cancelled. `etcd` is the port
 /// at which tasks reach the etcd API.
-pub fn keep(cx: &Context, network: Network, listeners: Listeners, etcd: Option<u16>) -> JoinHandle<()> {
-    background::spawn(serve_dns(cx.clone(), network.clone()));
+pub fn keep(
+    cx: &Context,
+    network: Network,
+    sessions: Sessions,
+    listeners: Listeners,
+    etcd: Option<u16>,
+) -> JoinHandle<()> {
+    background::spawn(serve_dns(cx.clone(), network.clone(), sessions));
     cx.supervise(Name::TaskNetwork, (network, listeners, etcd), |cx, (network, listeners, etcd)| {
         Box::pin(follow(cx, network, listeners.clone(), *etcd))
     })
@@ -161,6 +169,7 @@ async fn follow(cx: &Context, network: &Network, listeners: Listeners, etcd: Opt
     let mut pace = Pace::full();
 
     let mut desired = Desired::new(listeners);
+    let mut port_reports = PortReports::default();
     let mut scope = Scope::Everything;
     // Whether only a change of the brain's view has followed a successful update. Most such changes leave the network alone.
     let mut is_settled = false;
@@ -175,6 +184,7 @@ async fn follow(cx: &Context, network: &Network, listeners: Listeners, etcd: Opt
         };
         let has_tunnel = tunnel.borrow().is_wanted || tunnel.borrow().announcement.is_some();
         let mut reading = cx.watch(move |view| read_network(view, only.as_ref(), is_tick, has_tunnel)).await?;
+        let must_review_ports = is_tick || reading.cluster.is_some();
         is_tick = false;
         let withdrawn = std::mem::take(&mut reading.withdrawals);
 
@@ -194,6 +204,9 @@ async fn follow(cx: &Context, network: &Network, listeners: Listeners, etcd: Opt
         // After a failure, the machines of these tasks stop them when their wait ends.
         if applied.is_ok() && !withdrawn.is_empty() {
             confirm(cx, withdrawn).await;
+        }
+        if !is_settled {
+            port_reports.update(cx, reconciler.port_reports(), &desired.apps, must_review_ports).await?;
         }
 
         is_settled = false;
@@ -258,13 +271,15 @@ fn replace<T: PartialEq>(entries: &mut BTreeMap<String, T>, scope: &Scope, chang
 }
 
 /// Serves DNS to tasks at the gateway address. The rules lead their queries from port 53 to [`DNS_PORT`].
-async fn serve_dns(Context { handle, closing, machine, .. }: Context, network: Network) {
+async fn serve_dns(Context { handle, closing, machine, .. }: Context, network: Network, sessions: Sessions) {
     let directory = Arc::new(handle);
     let serving = network.gateway().serve(|gateway| {
         let (directory, machine, closing) = (directory.clone(), machine.clone(), closing.clone());
         let network = network.clone();
+        let sessions = sessions.clone();
         async move {
             let dns = bind(&network, (gateway, DNS_PORT).into()).await.identifying(network.sources());
+            let dns = dns.entering(move |claim| sessions.network_from_start(claim));
             dns.forwarding(Subnet::of(gateway)).serve(directory, machine, closing).await;
         }
     });

@@ -3,9 +3,11 @@
 //! - Desired state: [`app`], with its parts [`container`], [`health`], [`kind`], [`schedule`], [`singleton`],
 //!   [`autoscale`], [`rollout`], [`placement`] and [`constraint`], bounded by [`limits`]. `scaling` checks a new size.
 //! - Actual state: [`machine`], [`listeners`], [`proxy`], [`tls`], [`hardware`], [`task`] and [`event_log`].
+//! - What a machine has shown that it cannot do: `fitness`.
 //! - Resources: [`resources`], [`gpus`], [`network`], [`ports`], [`volume`], [`filesystem`],
 //!   [`host_namespace`], [`images`], [`shipped`] and [`secret`].
 //! - Tenancy: [`namespace`], [`policy`], [`access`], [`pool`] and [`disk_use`].
+//! - Whether a machine could bind a published port: `port_report`.
 //! - Docker compatibility: [`metadata`] and `docker_socket`.
 //! - Networks of a service: [`attachment`]. The rules for names: [`names`].
 //! - The volumes, names and addresses of single replicas: `replica` and `template`.
@@ -58,6 +60,8 @@ pub mod docker_socket;
 pub mod drill;
 pub mod event_log;
 pub mod filesystem;
+#[doc(hidden)]
+pub mod fitness;
 pub mod floating;
 #[doc(hidden)]
 pub mod format;
@@ -88,6 +92,8 @@ pub mod place;
 pub mod placement;
 pub mod policy;
 pub mod pool;
+#[doc(hidden)]
+pub mod port_report;
 pub mod port_variable;
 pub mod ports;
 pub mod protection;

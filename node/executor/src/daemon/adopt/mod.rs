@@ -5,7 +5,6 @@
 
 mod abandoned;
 mod damage;
-mod orphans;
 
 use std::ffi::OsStr;
 use std::fs;
@@ -22,6 +21,7 @@ use rialto_data::model::task::TaskReport;
 use rialto_node_base::sys::cgroup::Hierarchies;
 use rialto_node_base::sys::process::{Pidfd, Process, boot_id, wall_ms};
 use rialto_node_base::sys::remove_tree::remove_tree;
+use rialto_node_task::control::TRIAL_PREFIX;
 use rialto_node_task::dir::{Exit, TaskDir, VERSION};
 use rialto_node_task::eviction;
 use tokio::sync::watch;
@@ -33,7 +33,9 @@ use super::messages::ExecutorEvent;
 use super::port_readiness;
 use super::shim_client::ShimClient;
 use super::task_table::{Phase, StopRequest};
+use super::trials;
 use crate::daemon::supervisor::Supervisor;
+use crate::start_fault;
 
 /// The exit code for SIGKILL. A container that dies with its shim ends with this code.
 const KILLED: i32 = 128 + 9;
@@ -56,6 +58,9 @@ pub(super) fn adopt(supervisor: &Arc<Supervisor>) -> io::Result<()> {
         let name = entry.file_name().to_string_lossy().into_owned();
         match ClaimId::from_hex(&name) {
             Some(claim) => found.extend(inspect(supervisor, claim)),
+            None if name.starts_with(TRIAL_PREFIX) => {
+                trials::clear(&TaskDir::at(entry.path()), &supervisor.hierarchies);
+            }
             // The previous run ended while it was removing this entry.
             None => drop(remove_tree(&entry.path())),
         }
@@ -78,7 +83,6 @@ pub(super) fn adopt(supervisor: &Arc<Supervisor>) -> io::Result<()> {
         if count > 0 {
             info!(alive = count - ended.len(), ended = ended.len(), "adopted tasks from the previous run");
         }
-        orphans::end(&background).await;
         background.emit(ExecutorEvent::Found).await;
         // Clean up last: it is slow for tasks that wrote a lot, and the cluster is waiting for the exit reports.
         for claim in ended {
@@ -150,7 +154,7 @@ async fn resume(supervisor: &Arc<Supervisor>, left: Adopted, deadline: Instant) 
         Some(Ok(shim)) => {
             supervisor.emit(ExecutorEvent::Task { claim, report }).await;
             let job_supervisor = supervisor.clone();
-            supervisor.job(async move { job_supervisor.supervise(claim, shim, stop_requests, None).await });
+            supervisor.job(async move { job_supervisor.supervise(claim, shim, stop_requests).await });
         }
         Some(Err(error)) => warn!(%claim, %error, "cannot connect to the task's shim"),
         // The shim may also have died between recording the exit and cleaning up.
@@ -195,7 +199,7 @@ pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies, deadline: Insta
     let same_boot = shim_info.as_ref().is_some_and(|shim_info| boot_id().is_ok_and(|boot| boot == shim_info.boot_id));
     if !same_boot && (shim_info.is_some() || written.is_some()) {
         return written.or_else(|| {
-            let exit = Exit::failed("the machine restarted while the task was running");
+            let exit = Exit::failed(damage::RESTARTED);
             record_exit(dir, &exit);
             Some(exit)
         });
@@ -230,11 +234,21 @@ pub(super) fn conclude(dir: &TaskDir, hierarchies: &Hierarchies, deadline: Insta
             ended_at: wall_ms(),
             reason: Some("the task's shim process was killed".into()),
         },
+        None if has_never_run(dir) => Exit::failed(start_fault::of_machine(shim_failure(dir))),
         None => Exit::failed(shim_failure(dir)),
     };
     record_exit(dir, &exit);
     dir.clear();
     Some(exit)
+}
+
+/// Whether it is certain that a dead shim of this boot has not started the task's program. It records the start first.
+fn has_never_run(dir: &TaskDir) -> bool {
+    match dir.read_shim_info() {
+        Ok(shim_info) => shim_info.started_at.is_none(),
+        // Without the plan, another program may have deleted both files.
+        Err(error) => error.kind() == io::ErrorKind::NotFound && dir.read_plan().is_ok(),
+    }
 }
 
 /// Whether a live shim has its own task directory, of which `dir` is only a copy. Its task must be left alone.
@@ -283,6 +297,7 @@ fn shim_failure(dir: &TaskDir) -> String {
     let stderr = fs::read(dir.stderr_path()).unwrap_or_default();
     let stderr = String::from_utf8_lossy(&stderr);
     match stderr.trim() {
+        "" if start_fault::is_disk_full(dir) => "the disk of the data directory is full".into(),
         "" => "the task's shim process exited before it created the container".into(),
         text => format!("the task's shim process failed: {}", text.chars().take(CHARS_MAX).collect::<String>()),
     }
@@ -293,6 +308,23 @@ mod tests {
     use super::*;
     use rialto_node_base::sys::process::Process;
     use rialto_node_task::dir::ShimInfo;
+
+    #[test]
+    fn a_task_has_never_run_only_if_its_record_shows_that() {
+        let data = tempfile::tempdir().unwrap();
+        let dir = TaskDir::at(data.path());
+        assert!(!has_never_run(&dir), "the directory has been emptied");
+
+        for started_at in [None, Some(1)] {
+            let shim = Process { pid: 1, start_time: 0 };
+            let shim_info = ShimInfo { version: VERSION, boot_id: String::new(), shim, init: None, started_at };
+            dir.write_shim_info(&shim_info).unwrap();
+            assert_eq!(has_never_run(&dir), started_at.is_none());
+        }
+
+        fs::write(data.path().join("life.json"), "{").unwrap();
+        assert!(!has_never_run(&dir), "the record is damaged");
+    }
 
     #[test]
     fn after_a_reboot_the_exit_is_known_before_files_are_deleted() {
