@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_data::base::ids::ClaimId;
-use rialto_data::model::TaskSpec;
 use rialto_data::model::task::TaskReport;
+use rialto_data::model::{Guard, TaskSpec};
 use rialto_data::wire::MACHINE_FAULT;
 use rialto_node_base::pool::Permit;
 use rialto_node_task::dir::Exit;
@@ -22,6 +22,8 @@ use crate::start_fault::if_shortage;
 
 /// How long after its first failure a start is repeated. The brain then gives the task back.
 const RETRY_FOR: Duration = Duration::from_secs(10);
+/// The same for a run that the lock group has assigned to this claim for good, so that no other machine can take it.
+const RETRY_ONCE_FOR: Duration = Duration::from_secs(600);
 const PAUSES: Backoff = Backoff::from_ms(100, 2_000);
 
 impl Supervisor {
@@ -35,6 +37,7 @@ impl Supervisor {
         let ordered = Instant::now();
         self.emit(ExecutorEvent::Task { claim, report: TaskReport::Starting }).await;
 
+        let retry_for = if spec.guard == Some(Guard::Once) { RETRY_ONCE_FOR } else { RETRY_FOR };
         let mut pauses = PAUSES;
         let mut first_failure = None;
         loop {
@@ -50,7 +53,7 @@ impl Supervisor {
             // The mark also says that the task's program has not run.
             let fault = exit.reason.as_deref().and_then(|reason| reason.strip_prefix(MACHINE_FAULT));
             let may_retry = fault.is_some()
-                && first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_FOR
+                && first_failure.get_or_insert_with(Instant::now).elapsed() < retry_for
                 && stop_requests.borrow().stop_by.is_none();
             if !may_retry || !self.undo_start(claim, shim.as_mut()).await {
                 return self.finish(claim, &exit, shim, &stop_requests).await;
