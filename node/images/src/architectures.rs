@@ -24,7 +24,7 @@ impl Images {
     #[doc(hidden)]
     pub async fn architectures(&self, name: &str, digest: Option<&str>) -> Option<BTreeSet<String>> {
         let sources = Sources::new(self, name, &[], &(), Purpose::Lookup).await.ok()?;
-        for registry in &sources.registries {
+        for registry in sources.in_turn() {
             if let Some(platforms) = platforms(registry, digest.and_then(Digest::parse)).await {
                 let linux = platforms.into_iter().filter(|platform| platform.os == "linux");
                 return Some(linux.map(|platform| platform.architecture).collect());
@@ -59,7 +59,7 @@ async fn platforms(registry: &Throttled, digest: Option<Digest>) -> Option<Vec<P
 
 /// Downloads and verifies an image's configuration. Parsing the manifest has already limited its size.
 async fn configuration(throttled: &Throttled, config: &BlobRef) -> Option<Vec<u8>> {
-    let (_, mut chunks) = throttled.registry.blob(&config.digest, 0).await.ok()?;
+    let (_, mut chunks) = throttled.registry.blob(&config.digest, 0, throttled.limits()).await.ok()?;
     let mut bytes = Vec::new();
     while let Some(chunk) = chunks.next().await {
         bytes.extend_from_slice(&chunk.ok()?);

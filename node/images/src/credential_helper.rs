@@ -1,8 +1,10 @@
 //! Runs Docker credential helpers, with limits on their time and output.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
@@ -10,7 +12,7 @@ use nix::unistd::Pid;
 use serde::Deserialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 
 use super::registry_config::Credentials;
 
@@ -18,13 +20,18 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 /// Limits the number of concurrent helper processes.
 static RUNNING: Semaphore = Semaphore::const_new(4);
+/// The runs in progress. A result is dropped as soon as its callers have it.
+static RUNS: Mutex<BTreeMap<Helper, Weak<Run>>> = Mutex::new(BTreeMap::new());
 /// The protocol's response for a server without credentials starts with this text.
 const NOT_FOUND: &[u8] = b"credentials not found";
 /// The user name that marks the secret as a refresh token.
 const TOKEN_USER: &str = "<token>";
 
+/// The result of one run of a helper.
+type Run = OnceCell<Result<Option<Credentials>, String>>;
+
 /// A credential helper and the registry to request credentials for.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Helper {
     /// `docker-credential-NAME`, which is looked up in `PATH`.
     pub program: PathBuf,
@@ -39,9 +46,37 @@ impl Helper {
     }
 
     /// Runs the helper. Errors never quote its output, which may hold a secret.
+    ///
+    /// Concurrent callers share one run, so that the images of a deploy do not wait for each other.
     pub async fn get(&self) -> Result<Option<Credentials>, String> {
-        let _permit = RUNNING.acquire().await;
-        self.get_within(TIMEOUT).await
+        let run = self.current_run();
+        let result = run.get_or_init(|| async {
+            let _permit = RUNNING.acquire().await;
+            self.get_within(TIMEOUT).await
+        });
+        result.await.clone()
+    }
+
+    /// Like [`Helper::get`], but gives up after `limit`, which includes the wait for other helpers.
+    pub(super) async fn get_in(&self, limit: Option<Duration>) -> Result<Option<Credentials>, String> {
+        let Some(limit) = limit else { return self.get().await };
+        let late = |_| {
+            let program = self.program.display();
+            Err(format!("the credential helper {program} did not finish within {} s", limit.as_secs()))
+        };
+        tokio::time::timeout(limit, self.get()).await.unwrap_or_else(late)
+    }
+
+    fn current_run(&self) -> Arc<Run> {
+        let mut runs = RUNS.lock().unwrap_or_else(PoisonError::into_inner);
+        runs.retain(|_, run| run.upgrade().is_some_and(|run| !run.initialized()));
+        if let Some(run) = runs.get(self).and_then(Weak::upgrade) {
+            return run;
+        }
+
+        let run = Arc::new(Run::new());
+        runs.insert(self.clone(), Arc::downgrade(&run));
+        run
     }
 
     async fn get_within(&self, timeout: Duration) -> Result<Option<Credentials>, String> {
@@ -140,6 +175,20 @@ mod tests {
             }
         }
         assert_eq!(Helper::named("../x", "r.example"), None);
+    }
+
+    #[tokio::test]
+    async fn concurrent_callers_share_a_run_and_a_later_one_starts_another() {
+        let dir = tempfile::tempdir().unwrap();
+        let counting = helper(dir.path(), r#"echo >>"$0.runs"; sleep 1; echo '{"Username":"u","Secret":"s"}'"#);
+        let runs = || fs::read(dir.path().join("helper.runs")).unwrap().len();
+
+        let results = futures::future::join_all((0..10).map(|_| counting.get())).await;
+        assert!(results.iter().all(|result| matches!(result, Ok(Some(_)))), "{results:?}");
+        assert_eq!(runs(), 1);
+
+        counting.get().await.unwrap();
+        assert_eq!(runs(), 2);
     }
 
     #[tokio::test]

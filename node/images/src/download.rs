@@ -10,22 +10,17 @@ use std::sync::{Arc, PoisonError};
 
 use futures::StreamExt;
 use rialto_node_base::background::spawn_blocking;
-use rialto_primitives::Backoff;
 use tokio::sync::watch;
 
 use super::blob::{Digest, Hashing, check};
 use super::fetch::{Bytes, Source, Sources};
 use super::manifest::BlobRef;
 use super::progress::Progress;
-use super::registry::{Kind, RegistryError};
+use super::registry::{Kind, RegistryError, Retries};
 use super::{ImageError, Images, blocking};
 
-/// The most consecutive attempts without progress.
-const TRIES_MAX: u32 = 5;
 /// An attempt that adds at least this many bytes resets the count of failures.
 const GAIN_BYTES_MIN: u64 = 64 << 10;
-/// The delays between attempts.
-const PAUSES: Backoff = Backoff::from_ms(100, 5_000);
 /// The size of the write buffer. An interrupted pull loses at most this much of each blob.
 const WRITE_BYTES: usize = 128 << 10;
 
@@ -100,20 +95,22 @@ impl Images {
         download: &Download,
         progress: &Progress,
     ) -> Result<(), RegistryError> {
-        let mut tries = 0;
+        // A peer gets one attempt, because the next source is just as good.
+        let Source::Registry(throttled) = source else {
+            return self.receive(blob, source, sources, download, progress).await;
+        };
+
+        let mut retries = Retries::new(throttled.limits());
         loop {
             let before = *download.at.borrow();
             let failure = match self.receive(blob, source, sources, download, progress).await {
                 Ok(()) => return Ok(()),
                 Err(failure) => failure,
             };
-            let gained = download.at.borrow().saturating_sub(before) >= GAIN_BYTES_MIN;
-            tries = if gained { 1 } else { tries + 1 };
-            if !failure.kind.is_transient() || tries >= source.tries_max(TRIES_MAX) {
-                return Err(failure);
+            if download.at.borrow().saturating_sub(before) >= GAIN_BYTES_MIN {
+                retries.reset();
             }
-            tracing::debug!(digest = ?blob.digest, reason = failure.reason, tries, "retrying a blob download");
-            tokio::time::sleep(PAUSES.delay(tries)).await;
+            retries.pause(failure).await?;
         }
     }
 

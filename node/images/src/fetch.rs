@@ -18,7 +18,7 @@ use super::manifest::BlobRef;
 use super::name::{DOCKER_HUB, Reference};
 use super::registry::{Kind, Registry, RegistryError};
 use super::registry_config::Endpoint;
-use super::throttle::{Purpose, Throttled};
+use super::throttle::{InTurn, Purpose, Throttled};
 use super::{DOCUMENT_BYTES_MAX, ImageError, Images};
 
 /// The content of a blob, as a stream.
@@ -89,7 +89,7 @@ pub(super) struct Sources<'a> {
     pub fetch: &'a dyn Fetch,
     /// Peers that have the image.
     pub holders: Vec<PeerId>,
-    /// The registries to try, mirrors first.
+    /// The mirrors, the registry, and the second turns of the mirrors. Use [`Sources::in_turn`] to try them.
     pub registries: Vec<Throttled>,
     /// The digest in the image reference, if any.
     named: Option<Digest>,
@@ -114,11 +114,6 @@ impl Source<'_> {
     /// Returns whether the source can resume a partial download.
     pub fn resumes(&self) -> bool {
         matches!(self, Source::Registry(_))
-    }
-
-    /// Returns the number of attempts. A peer gets one, because the next source is just as good.
-    pub fn tries_max(&self, of_registry: u32) -> u32 {
-        if self.resumes() { of_registry } else { 1 }
     }
 }
 
@@ -151,15 +146,23 @@ impl<'a> Sources<'a> {
         let mut endpoints = images.endpoints(&reference, purpose == Purpose::Task && holders.is_empty())?;
         log_in(&mut endpoints, &*images.0.logins, images.namespace()).await;
         let open = |endpoint| Throttled::new(images, Registry::new(images, endpoint), purpose);
-        let registries = endpoints.into_iter().map(open).collect();
+        let mut registries: Vec<Throttled> = endpoints.into_iter().map(open).collect();
+        let fallbacks: Vec<Throttled> = registries.iter().filter_map(Throttled::fallback).collect();
+        registries.extend(fallbacks);
+
         let (images, holders) = (images.clone(), holders.to_vec());
         Ok(Self { images, image, fetch, holders, registries, named: reference.digest })
+    }
+
+    /// Returns the registries to try, without the mirrors that are down.
+    pub fn in_turn(&self) -> InTurn<'_> {
+        InTurn(self.registries.iter())
     }
 
     /// Returns the sources to try for the manifest.
     pub fn of_manifest(&self) -> impl Iterator<Item = Source<'_>> {
         let holders = self.holders.iter().map(|peer| Source::Holder(*peer));
-        holders.chain(self.registries.iter().map(Source::Registry))
+        holders.chain(self.in_turn().map(Source::Registry))
     }
 
     /// Starts iterating over the sources of a blob.
@@ -172,7 +175,7 @@ impl<'a> Sources<'a> {
             members: self.fetch.near_first(members).await.into_iter(),
             fetchers: 0,
             failed: None,
-            registries: self.registries.iter(),
+            registries: self.in_turn(),
         }
     }
 
@@ -221,7 +224,9 @@ impl<'a> Sources<'a> {
     pub async fn open(&self, source: &Source<'_>, blob: &BlobRef, from: u64) -> Result<(u64, Bytes), RegistryError> {
         let digest = blob.digest.to_string();
         let stream = match source {
-            Source::Registry(throttled) => return throttled.registry.blob(&blob.digest, from).await,
+            Source::Registry(throttled) => {
+                return throttled.registry.blob(&blob.digest, from, throttled.limits()).await;
+            }
             Source::Holder(peer) => self.fetch.blob(*peer, &digest).await,
             Source::Fetcher(peer) => self.fetch.blob_of(*peer, self.image, &digest, blob.bytes).await,
         };
@@ -240,7 +245,7 @@ pub(super) struct Search<'s> {
     /// The number of elected peers tried so far. `failed` is the last of them.
     fetchers: usize,
     failed: Option<PeerId>,
-    registries: std::slice::Iter<'s, Throttled>,
+    registries: InTurn<'s>,
 }
 
 impl<'s> Search<'s> {

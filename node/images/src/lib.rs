@@ -24,6 +24,7 @@
 //! | `pull_election`, `follow` | Pulling each blob from the registry only once per cluster |
 //! | `registry`, `registry_config`, `logins`, `credential_helper` | The registry client, its settings and credentials |
 //! | `gate`, `throttle` | Caching, back-off and rate limits of registry requests, across the cluster |
+//! | `outages` | The mirrors and registries that have just failed |
 //! | `import`, `docker_archive` | Importing archives |
 //! | `layers`, `unpack`, `tar_entries`, `implicit_dirs`, `lower_links` | Unpacking layers |
 //! | `streaming`, `writeback` | Unpacking a layer and writing it to the disk while it is downloading |
@@ -58,6 +59,7 @@ mod manifest;
 mod name;
 mod names;
 mod namespaces;
+mod outages;
 pub mod platform;
 mod progress;
 mod pull;
@@ -111,6 +113,7 @@ pub use manifest::{Config, Healthcheck};
 pub use name::{DOCKER_HUB, Reference};
 use name::{check_name, with_digest};
 use names::Entry;
+use outages::Outages;
 pub use progress::{LayerAt, LayerState, Progress, Pulling};
 use pull::Pull;
 pub use pull_election::PullElection;
@@ -209,6 +212,7 @@ struct Store {
     /// The digests that are never evicted, because apps name them.
     spared: Mutex<BTreeSet<String>>,
     connections: Connections,
+    outages: Outages,
     /// This machine's record of registry requests, and the way to the cluster's.
     gate: Gate,
     coordinator: OnceLock<Arc<dyn Coordinator>>,
@@ -282,6 +286,7 @@ impl Images {
             brought: Mutex::default(),
             spared: Mutex::default(),
             connections: Connections::default(),
+            outages: Outages::default(),
             gate: Gate::default(),
             coordinator: OnceLock::new(),
             bounds: (bytes_max.unwrap_or(IMAGE_BYTES_MAX).min(u64::MAX / 2), entries_max.unwrap_or(ENTRIES_MAX)),

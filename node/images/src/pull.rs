@@ -96,7 +96,7 @@ impl Images {
         let sources = Sources::new(self, name, from, fetch, Purpose::Pull).await?;
         let (images, own) = (self.clone(), name.to_owned());
         blocking(move || images.verify(&own)).await?;
-        let registries = sources.registries.iter().map(Source::Registry);
+        let registries = sources.in_turn().map(Source::Registry);
         let (begun, mut reasons) = (Instant::now(), Vec::new());
         for source in registries.chain(sources.holders.iter().map(|peer| Source::Holder(*peer))) {
             match self.pull_from(None, &source, &sources, &pull.progress).await {
@@ -114,7 +114,7 @@ impl Images {
         let _guard = pull.mutex.lock().await;
         let sources = Sources::new(self, name, &[], fetch, Purpose::Task).await?;
         let mut reasons = Vec::new();
-        for throttled in &sources.registries {
+        for throttled in sources.in_turn() {
             match throttled.resolve().await {
                 // A pull by digest never replaces an image that has been imported in the meantime.
                 Ok(digest) => return self.pull_from_any(Some(&digest), &sources, &pull.progress).await,

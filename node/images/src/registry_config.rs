@@ -212,7 +212,7 @@ impl Registries {
 }
 
 /// Returns whether `host` is this machine. Loopback traffic needs no TLS.
-fn is_loopback(host: &str) -> bool {
+pub(super) fn is_loopback(host: &str) -> bool {
     let bare = match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((inside, _)) => inside,
         None => host.split(':').next().unwrap_or(host),
@@ -232,6 +232,10 @@ fn credentials(file: &Path, registry: &str) -> Result<(Option<Helper>, Option<Cr
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok((None, None)),
         Err(error) => return Err(wrong(error.to_string())),
     };
+    if text.trim_ascii().is_empty() {
+        return Ok((None, None));
+    }
+
     // The parser's own message could quote a secret from the file.
     let stored: Stored = serde_json::from_slice(&text)
         .map_err(|error| wrong(format!("invalid Docker config.json at line {}", error.line())))?;
@@ -240,22 +244,21 @@ fn credentials(file: &Path, registry: &str) -> Result<(Option<Helper>, Option<Cr
         let key = key.split('/').next().unwrap_or(key);
         canonical_registry(key) == registry
     };
-    let own = stored.helpers.into_iter().find(|(key, _)| is_it(key)).map(|(_, name)| name);
+    let own = stored.helpers.into_iter().flatten().find(|(key, _)| is_it(key)).map(|(_, name)| name);
     let server = if registry == DOCKER_HUB { DOCKER_HUB_SERVER } else { registry };
     let invalid = || wrong("the name of a credential helper may contain only letters, digits and . _ -".into());
     let name = own.or(stored.store).filter(|name| !name.is_empty());
     let helper = name.map(|name| Helper::named(&name, server).ok_or_else(invalid)).transpose()?;
-    let entry = stored.auths.into_iter().find(|(key, _)| is_it(key)).map(|(_, entry)| entry);
+    let entry = stored.auths.into_iter().flatten().find(|(key, _)| is_it(key)).map(|(_, entry)| entry);
     Ok((helper, entry.unwrap_or_default().open().map_err(wrong)?))
 }
 
 #[derive(Deserialize)]
 struct Stored {
-    #[serde(default)]
-    auths: BTreeMap<String, Entry>,
+    auths: Option<BTreeMap<String, Entry>>,
     /// The credential helpers of individual registries.
-    #[serde(default, rename = "credHelpers")]
-    helpers: BTreeMap<String, String>,
+    #[serde(rename = "credHelpers")]
+    helpers: Option<BTreeMap<String, String>>,
     /// The credential helper of all other registries.
     #[serde(rename = "credsStore")]
     store: Option<String>,
@@ -378,5 +381,10 @@ mod tests {
         assert!(of("bad.example").is_err());
         assert_eq!(credentials(&dir.path().join("none"), "r.example").unwrap(), (None, None));
         assert!(!format!("{ada:?}").contains("cret"));
+
+        for empty in ["", "\n", r#"{"auths": null, "credHelpers": null}"#] {
+            fs::write(&file, empty).unwrap();
+            assert_eq!(credentials(&file, "r.example").unwrap(), (None, None), "{empty}");
+        }
     }
 }

@@ -1,11 +1,12 @@
-//! HTTP clients for registries, and the certificates that each client trusts.
+//! HTTP clients for registries, the certificates that each client trusts, and the machine's proxy.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
-use reqwest::{Certificate, Client, redirect};
+use hyper_util::client::proxy::matcher::Matcher;
+use reqwest::{Certificate, Client, Url, redirect};
 use rialto_verifiers::ListedOrIssued;
 use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::CertificateDer;
@@ -13,14 +14,17 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::error::root_cause;
+use super::retries::WAIT_MAX;
+use crate::registry_config::is_loopback;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-/// The idle timeout while reading a response.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The proxy settings in the environment, read as reqwest reads them.
+static PROXIES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
 
-/// This machine's registry connections, with one pool for each set of trusted certificates.
+/// This machine's registry connections, with one pool for each set of trusted certificates. Loopback
+/// addresses have pools of their own.
 #[derive(Default)]
-pub struct Connections(Mutex<BTreeMap<Trust, Client>>);
+pub struct Connections(Mutex<BTreeMap<(Trust, bool), Client>>);
 
 /// The certificates that a client trusts.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,26 +39,47 @@ pub(super) enum Trust {
 }
 
 impl Connections {
-    /// Returns a client that follows no redirects.
-    pub(super) fn trusting(&self, trust: Trust) -> Result<Client, String> {
+    /// Returns a client for `url` that follows no redirects.
+    pub(super) fn trusting(&self, trust: Trust, url: &Url) -> Result<Client, String> {
+        let key = (trust, is_local(url));
         let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = clients.get(&trust) {
+        if let Some(client) = clients.get(&key) {
             return Ok(client.clone());
         }
-        let client = client(&trust)?;
-        clients.insert(trust, client.clone());
+
+        let client = client(&key.0, key.1)?;
+        clients.insert(key, client.clone());
         Ok(client)
     }
 }
 
-fn client(trust: &Trust) -> Result<Client, String> {
+/// Returns `HOST[:PORT]` of the proxy that requests for `url` pass through.
+pub(super) fn proxy_for(url: &Url) -> Option<String> {
+    if is_local(url) {
+        return None;
+    }
+
+    let proxy = PROXIES.intercept(&url.as_str().parse().ok()?)?;
+    // A password may itself contain `@`.
+    let address = proxy.uri().authority()?.as_str().rsplit('@').next()?;
+    Some(address.to_owned())
+}
+
+fn is_local(url: &Url) -> bool {
+    url.host_str().is_some_and(is_loopback)
+}
+
+fn client(trust: &Trust, is_local: bool) -> Result<Client, String> {
     // The process has one crypto provider. A second call changes nothing.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let builder = Client::builder()
         .user_agent(concat!("rialto/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(CONNECT_WITHIN)
-        .read_timeout(IDLE_TIMEOUT)
+        .read_timeout(WAIT_MAX)
         .redirect(redirect::Policy::none());
+
+    // A proxy would connect to its own loopback interface.
+    let builder = if is_local { builder.no_proxy() } else { builder };
     let builder = match trust {
         Trust::Nothing => builder.tls_certs_only([]),
         Trust::Machine => builder,

@@ -69,10 +69,16 @@ impl From<io::Error> for RegistryError {
     }
 }
 
-/// Converts a transport error.
-pub(super) fn transport(error: &reqwest::Error) -> RegistryError {
-    let kind = if error.is_connect() { Kind::Unreachable } else { Kind::Interrupted };
-    kind.because(root_cause(error))
+/// Converts a transport error of a request to `server`.
+pub(super) fn transport(server: &str, error: &reqwest::Error) -> RegistryError {
+    let cause = root_cause(error);
+    if error.is_connect() {
+        Kind::Unreachable.because(format!("cannot connect to {server}: {cause}"))
+    } else if error.is_timeout() {
+        Kind::Interrupted.because(format!("{server} did not answer in time"))
+    } else {
+        Kind::Interrupted.because(format!("the connection to {server} broke: {cause}"))
+    }
 }
 
 /// Returns the root cause of an error. The top-level message of reqwest omits the cause and includes a URL that may
@@ -116,31 +122,6 @@ fn unix_ms(date: &str) -> Option<u64> {
     Some((((days * 24 + number(hour)?) * 60 + number(minute)?) * 60 + number(second)?) * 1_000)
 }
 
-/// Extracts the text of an error response, prefixed with a colon. The body may be an OCI error document or plain text.
-pub(super) fn detail(body: &[u8]) -> String {
-    /// The most characters of a registry's message to pass on.
-    const CHARS_MAX: usize = 300;
-    #[derive(Deserialize)]
-    struct Envelope {
-        errors: Vec<Entry>,
-    }
-    #[derive(Deserialize)]
-    struct Entry {
-        #[serde(default)]
-        message: String,
-    }
-    let text = match serde_json::from_slice::<Envelope>(body) {
-        Ok(envelope) => envelope.errors.into_iter().map(|entry| entry.message).collect::<Vec<_>>().join("; "),
-        Err(_) => String::from_utf8_lossy(body).into_owned(),
-    };
-    let text = text.trim();
-    // Markup is unreadable in a message, and a storage service's XML may quote a signed URL.
-    if text.is_empty() || text.starts_with(['<', '{']) {
-        return String::new();
-    }
-    ": ".chars().chain(text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(CHARS_MAX)).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -162,12 +143,5 @@ mod tests {
             headers.insert(RETRY_AFTER, value.parse().unwrap());
             assert_eq!(retry_after_ms(&headers), wait, "{value}");
         }
-    }
-
-    #[test]
-    fn an_error_body_is_quoted_as_one_line() {
-        assert_eq!(detail(br#"{"errors":[{"message":"a"},{"message":"b"}]}"#), ": a; b");
-        assert_eq!(detail(b"slow\x1b[2J\ndown\n"), ": slow [2J down");
-        assert_eq!(detail(b"<html>"), "");
     }
 }

@@ -4,20 +4,28 @@
 //! The client follows redirects itself. A token goes only to the origin that asked for it, and credentials answer only
 //! the registry's own challenge.
 //!
+//! A passing error repeats the request from its start, with its token and redirects. The caller repeats the request for
+//! a blob, because it knows where to resume.
+//!
 //! `oci-client` implements the same protocol, but it reads manifests, tokens and errors into memory without a limit.
 //! Users can name any registry, so a registry must not be able to exhaust a peer's memory.
 
 mod auth;
 mod connections;
 mod error;
+mod quote;
+mod reply;
+mod retries;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use futures::StreamExt;
+use futures::FutureExt;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_RANGE, HeaderMap, HeaderValue, LOCATION, RANGE};
 use reqwest::{Client, Method, Response, StatusCode, Url};
+use tokio::time::Instant;
 
 use super::blob::Digest;
 use super::credential_helper::Helper;
@@ -25,13 +33,19 @@ use super::fetch::Bytes;
 use super::registry_config::{Credentials, Endpoint};
 use super::{DOCUMENT_BYTES_MAX, Images};
 pub use connections::Connections;
-use connections::Trust;
+use connections::{Trust, proxy_for};
+use error::retry_after_ms;
 pub use error::{Kind, RegistryError};
-use error::{detail, retry_after_ms, root_cause, transport};
+use reply::Reply;
+use retries::retrying;
+pub use retries::{Limits, Retries};
 
 const REDIRECTS_MAX: usize = 10;
-/// The size limit of a token response or an error response.
-const SMALL_BYTES_MAX: u64 = 256 << 10;
+/// The time limit for checking a login.
+const LOGIN_WITHIN: Duration = Duration::from_secs(24);
+/// Many registries answer alike for a private repository and for one that does not exist.
+const NO_CREDENTIALS: &str = "the repository does not exist, or it requires credentials and this machine has none for \
+                              it; check the name, or run `rialto registry login`";
 const MANIFESTS: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
                          application/vnd.docker.distribution.manifest.v2+json, \
                          application/vnd.docker.distribution.manifest.list.v2+json";
@@ -46,6 +60,8 @@ pub struct Registry {
     accepted: AtomicUsize,
     /// The `Authorization` header for each identity and origin.
     granted: Mutex<BTreeMap<(usize, String), HeaderValue>>,
+    /// The passwords and tokens that have been sent. A server may repeat them in an error.
+    secrets: Mutex<BTreeSet<String>>,
 }
 
 /// A source of credentials.
@@ -62,7 +78,14 @@ impl Registry {
         if identities.is_empty() {
             identities.push(Identity::Anonymous);
         }
-        Self { images: images.clone(), endpoint, identities, accepted: AtomicUsize::new(0), granted: Mutex::default() }
+        Self {
+            images: images.clone(),
+            endpoint,
+            identities,
+            accepted: AtomicUsize::new(0),
+            granted: Mutex::default(),
+            secrets: Mutex::default(),
+        }
     }
 
     /// Returns the registry's name for messages.
@@ -74,63 +97,89 @@ impl Registry {
     ///
     /// It sends a HEAD request, which Docker Hub does not count as a pull. If that gives no digest, it fetches the
     /// manifest and returns that too.
-    pub async fn resolve(&self) -> Result<(Digest, Option<Vec<u8>>), RegistryError> {
+    pub async fn resolve(&self, limits: Limits) -> Result<(Digest, Option<Vec<u8>>), RegistryError> {
+        retrying(limits, |limits| self.resolve_once(limits)).await
+    }
+
+    async fn resolve_once(&self, limits: Limits) -> Result<(Digest, Option<Vec<u8>>), RegistryError> {
         let version = &self.endpoint.version;
-        let response = self.request(Method::HEAD, self.url(&format!("manifests/{version}"))?, accept()).await?;
-        let rejects_head = matches!(response.status().as_u16(), 400 | 405 | 406 | 501);
-        if !rejects_head {
-            let response = success(response, "the registry").await?;
-            let header = response.headers().get("docker-content-digest");
+        let reply = self.request(Method::HEAD, self.url(&format!("manifests/{version}"))?, accept(), limits).await?;
+        if !rejects_head(reply.response.status()) {
+            let reply = self.success(reply).await?;
+            let header = reply.response.headers().get("docker-content-digest");
             if let Some(digest) = Digest::parse(version).or_else(|| Digest::parse(header?.to_str().ok()?)) {
                 return Ok((digest, None));
             }
         }
-        let bytes = self.manifest(version).await?;
+
+        let bytes = self.manifest_once(version, limits).await?;
         Ok((Digest::of(&bytes), Some(bytes)))
     }
 
     /// Fetches the exact bytes of a manifest or index by its tag or digest.
-    pub async fn manifest(&self, version: &str) -> Result<Vec<u8>, RegistryError> {
-        let response = self.request(Method::GET, self.url(&format!("manifests/{version}"))?, accept()).await?;
-        let bytes = bounded(success(response, "the registry").await?, DOCUMENT_BYTES_MAX).await?;
+    pub async fn manifest(&self, version: &str, limits: Limits) -> Result<Vec<u8>, RegistryError> {
+        retrying(limits, |limits| self.manifest_once(version, limits)).await
+    }
+
+    async fn manifest_once(&self, version: &str, limits: Limits) -> Result<Vec<u8>, RegistryError> {
+        let reply = self.request(Method::GET, self.url(&format!("manifests/{version}"))?, accept(), limits).await?;
+        let mut reply = self.success(reply).await?;
+        let bytes = reply.bytes(DOCUMENT_BYTES_MAX).await?;
+
         let found = Digest::of(&bytes);
         if Digest::parse(version).is_some_and(|expected| expected != found) {
             let reason = format!("manifest {version} is corrupt: its content has the digest {found}");
             return Err(Kind::Refused.because(reason));
         }
         if serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_err() {
-            return Err(Kind::Refused.because("the registry returned a manifest that is not JSON"));
+            return Err(Kind::Refused.because(format!("{} returned a manifest that is not JSON", reply.server())));
         }
         Ok(bytes)
     }
 
     /// Opens a blob at offset `from` or earlier. Returns the actual offset and the stream. The caller verifies the
     /// digest.
-    pub async fn blob(&self, digest: &Digest, from: u64) -> Result<(u64, Bytes), RegistryError> {
+    pub async fn blob(&self, digest: &Digest, from: u64, limits: Limits) -> Result<(u64, Bytes), RegistryError> {
         let mut headers = HeaderMap::new();
         if from > 0 {
             let range = HeaderValue::from_str(&format!("bytes={from}-"));
             headers.insert(RANGE, range.map_err(|error| Kind::Local.because(error.to_string()))?);
         }
-        let response = self.request(Method::GET, self.url(&format!("blobs/{digest}"))?, headers).await?;
-        let response = success(response, "the registry").await?;
-        let from = match response.status() {
-            StatusCode::PARTIAL_CONTENT => {
-                let begins = response.headers().get(CONTENT_RANGE).and_then(|range| first_of(range.to_str().ok()?));
-                let wrong = || Kind::Refused.because("the registry returned a different byte range than requested");
-                begins.filter(|begins| *begins == from).ok_or_else(wrong)?
-            }
-            _ => 0,
-        };
-        let data =
-            response.bytes_stream().map(|chunk| chunk.map_err(|error| std::io::Error::other(root_cause(&error))));
-        Ok((from, data.boxed()))
+        let url = self.url(&format!("blobs/{digest}"))?;
+        let mut reply = self.request(Method::GET, url.clone(), headers, limits).await?;
+        if from > 0 && reply.response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
+            reply = self.request(Method::GET, url, HeaderMap::new(), limits).await?;
+        }
+        let reply = self.success(reply).await?;
+        if reply.response.status() != StatusCode::PARTIAL_CONTENT {
+            return Ok((0, reply.stream()));
+        }
+
+        let begins = reply.response.headers().get(CONTENT_RANGE).and_then(|range| first_of(range.to_str().ok()?));
+        if begins != Some(from) {
+            let reason = format!("{} returned a different byte range than requested", reply.server());
+            return Err(Kind::Refused.because(reason));
+        }
+        Ok((from, reply.stream()))
     }
 
     /// Checks that the registry accepts the credentials.
     pub async fn enter(&self) -> Result<(), RegistryError> {
-        let response = self.request(Method::GET, self.below_base("v2/")?, HeaderMap::new()).await?;
-        success(response, "the registry").await.map(drop)
+        let limits = Limits::new(false, Some(Instant::now() + LOGIN_WITHIN));
+        let Err(error) = retrying(limits, |limits| self.enter_once(limits)).await else { return Ok(()) };
+
+        // A login does not pass through the gate, which makes the other requests wait for a rate limit.
+        let pause = Duration::from_millis(error.retry_after_ms.unwrap_or(1_000));
+        if error.kind != Kind::Limited || pause > LOGIN_WITHIN || !limits.allows(pause) {
+            return Err(error);
+        }
+        tokio::time::sleep(pause).await;
+        retrying(limits, |limits| self.enter_once(limits)).await
+    }
+
+    async fn enter_once(&self, limits: Limits) -> Result<(), RegistryError> {
+        let reply = self.request(Method::GET, self.below_base("v2/")?, HeaderMap::new(), limits).await?;
+        self.success(reply).await.map(drop)
     }
 
     /// Returns the URL of a manifest or blob of the repository.
@@ -148,11 +197,20 @@ impl Registry {
     }
 
     /// Sends a request with each identity in turn, until the registry does not deny it.
-    async fn request(&self, method: Method, url: Url, headers: HeaderMap) -> Result<Response, RegistryError> {
+    async fn request(
+        &self,
+        method: Method,
+        url: Url,
+        headers: HeaderMap,
+        limits: Limits,
+    ) -> Result<Reply, RegistryError> {
         let mut identity = self.accepted.load(Ordering::Relaxed);
         let mut helper_error = None;
         loop {
-            match self.request_as(identity, &method, url.clone(), &headers, &mut helper_error).await {
+            // The box keeps the futures of all callers small and shallow.
+            let attempt = self.request_as(identity, method.clone(), url.clone(), &headers, limits, &mut helper_error);
+            let result = attempt.boxed().await;
+            match result {
                 Err(error) if error.kind == Kind::Denied && identity + 1 < self.identities.len() => identity += 1,
                 Err(error) => {
                     return Err(match helper_error {
@@ -160,9 +218,9 @@ impl Registry {
                         _ => error,
                     });
                 }
-                Ok(response) => {
+                Ok(reply) => {
                     self.accepted.store(identity, Ordering::Relaxed);
-                    return Ok(response);
+                    return Ok(reply);
                 }
             }
         }
@@ -172,11 +230,12 @@ impl Registry {
     async fn request_as(
         &self,
         identity: usize,
-        method: &Method,
+        mut method: Method,
         mut url: Url,
         headers: &HeaderMap,
+        limits: Limits,
         helper_error: &mut Option<String>,
-    ) -> Result<Response, RegistryError> {
+    ) -> Result<Reply, RegistryError> {
         let (mut redirects, mut challengers) = (Redirects::default(), BTreeSet::new());
         let mut is_anonymous = matches!(self.identities[identity], Identity::Anonymous);
         loop {
@@ -185,51 +244,113 @@ impl Registry {
             if let Some(granted) = self.granted().get(&key) {
                 request = request.header(AUTHORIZATION, granted.clone());
             }
-            let response = request.send().await.map_err(|error| transport(&error))?;
-            if let Some(next) = redirects.follow(&response)? {
+            let reply = Reply::to(request, self.server(&url), limits).await?;
+            if let Some(next) = redirects.follow(&reply)? {
                 url = next;
                 continue;
             }
-            let (status, is_own) = (response.status(), self.is_own(&url));
-            if !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-                return Ok(response);
-            }
+
+            let status = reply.response.status();
+            let is_own = self.is_own(&url);
             if status == StatusCode::UNAUTHORIZED && challengers.insert(key.1.clone()) {
                 let mut credentials = None;
                 if is_own {
-                    credentials = self.credentials(identity, helper_error).await;
+                    credentials = self.credentials(identity, limits, helper_error).await;
                     is_anonymous = credentials.is_none();
                     if is_anonymous && identity + 1 < self.identities.len() {
-                        return Err(no_credentials());
+                        return Err(Kind::Denied.because("the credential helper has no credentials"));
                     }
                 }
-                match self.authenticate(&response, credentials.as_ref()).await {
+                match self.authenticate(&reply.response, credentials.as_ref(), limits).await {
                     Ok(Some(granted)) => {
                         self.granted().insert(key, granted);
                         continue;
                     }
-                    Err(error) if error.kind != Kind::Denied || credentials.is_some() => return Err(error),
-                    Ok(None) | Err(_) => {}
+                    Ok(None) => {}
+                    Err(error) if is_own => return Err(self.with_identity(error, identity, is_anonymous)),
+                    Err(error) => return Err(error),
                 }
             }
-            return match is_own {
-                true if is_anonymous && status == StatusCode::UNAUTHORIZED => Err(no_credentials()),
-                true => success(response, "the registry").await,
-                false => success(response, &format!("the registry redirects to {}, which", key.1)).await,
-            };
+
+            // The response to HEAD has no body, so only GET reveals the reason for an error.
+            if method == Method::HEAD && lacks_reason(&reply.response) {
+                method = Method::GET;
+                continue;
+            }
+            if !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+                return Ok(reply);
+            }
+
+            // Credentials are no cure for what another host refuses, or for an anonymous request that is forbidden.
+            let denied = self.success(reply).await;
+            if !is_own || (is_anonymous && status == StatusCode::FORBIDDEN) {
+                return denied;
+            }
+            return denied.map_err(|error| self.with_identity(error, identity, is_anonymous));
         }
     }
 
-    async fn credentials(&self, identity: usize, helper_error: &mut Option<String>) -> Option<Credentials> {
-        match &self.identities[identity] {
-            Identity::Helper(helper) => helper.get().await.unwrap_or_else(|cause| {
-                tracing::warn!(registry = self.host(), "{cause}");
-                *helper_error = Some(cause);
-                None
-            }),
-            Identity::Stored(credentials) => Some(credentials.clone()),
-            Identity::Anonymous => None,
+    /// Adds to a denial which credentials the request had.
+    fn with_identity(&self, error: RegistryError, identity: usize, is_anonymous: bool) -> RegistryError {
+        if error.kind != Kind::Denied {
+            return error;
         }
+
+        let note = match &self.identities[identity] {
+            Identity::Helper(helper) if !is_anonymous => {
+                format!("the credentials are from {}", helper.program.display())
+            }
+            Identity::Stored(stored) if self.endpoint.login.as_ref() == Some(stored) => {
+                "the credentials are from `rialto registry login`".to_owned()
+            }
+            // Without a repository, the request checks a login that the user has just typed.
+            Identity::Stored(_) if self.endpoint.repository.is_empty() => return error,
+            Identity::Stored(_) => "the credentials are from the machine's credentials file".to_owned(),
+            Identity::Helper(_) | Identity::Anonymous => NO_CREDENTIALS.to_owned(),
+        };
+        Kind::Denied.because(format!("{error}; {note}"))
+    }
+
+    async fn credentials(
+        &self,
+        identity: usize,
+        limits: Limits,
+        helper_error: &mut Option<String>,
+    ) -> Option<Credentials> {
+        let credentials = match &self.identities[identity] {
+            Identity::Helper(helper) => {
+                // A slow helper must leave time for the request, which may work without it.
+                let share = limits.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) / 2);
+                helper.get_in(share).await.unwrap_or_else(|cause| {
+                    tracing::warn!(registry = self.host(), "{cause}");
+                    *helper_error = Some(cause);
+                    None
+                })?
+            }
+            Identity::Stored(credentials) => credentials.clone(),
+            Identity::Anonymous => return None,
+        };
+
+        self.conceal(&credentials);
+        Some(credentials)
+    }
+
+    /// Converts an unsuccessful response to an error.
+    async fn success(&self, reply: Reply) -> Result<Reply, RegistryError> {
+        let secrets = self.secrets().clone();
+        reply.success(secrets).await
+    }
+
+    /// Names the server of a URL. Callers put the registry's own host before each message.
+    fn server(&self, url: &Url) -> String {
+        if self.is_own(url) {
+            return with_proxy("the registry".to_owned(), url);
+        }
+        with_proxy(format!("the registry's redirect target {}", address(url)), url)
+    }
+
+    fn secrets(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.secrets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn granted(&self) -> MutexGuard<'_, BTreeMap<(usize, String), HeaderValue>> {
@@ -245,9 +366,7 @@ impl Registry {
 
     /// Returns the client for a URL. Another host has its own TLS settings, or else also trusts the registry's CA.
     fn client(&self, url: &Url) -> Result<Client, RegistryError> {
-        let host = url.host_str().unwrap_or_default();
-        let name = url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
-        let other = self.images.0.registries.host.get(&name).filter(|_| !self.is_own(url));
+        let other = self.images.0.registries.host.get(&address(url)).filter(|_| !self.is_own(url));
         let other = other.and_then(|other| configured_trust(other.skip_verify, &other.ca));
         let is_same_host = Url::parse(&self.endpoint.base).is_ok_and(|own| own.host() == url.host());
         let own = configured_trust(self.endpoint.skip_verify, &self.endpoint.ca).filter(|_| is_same_host);
@@ -255,8 +374,35 @@ impl Registry {
             "https" => other.or(own).or(self.endpoint.ca.clone().map(Trust::FileAndMachine)).unwrap_or(Trust::Machine),
             _ => Trust::Nothing,
         };
-        self.images.0.connections.trusting(trust).map_err(|cause| Kind::Local.because(cause))
+        self.images.0.connections.trusting(trust, url).map_err(|cause| Kind::Local.because(cause))
     }
+}
+
+/// Returns `HOST[:PORT]`. The other parts of a URL may hold a secret.
+fn address(url: &Url) -> String {
+    let host = url.host_str().unwrap_or_default();
+    url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
+}
+
+/// Adds the proxy to a server's name, because an error may come from either.
+fn with_proxy(server: String, url: &Url) -> String {
+    match proxy_for(url) {
+        Some(proxy) => format!("{server} (through the proxy {proxy})"),
+        None => server,
+    }
+}
+
+/// Returns whether a status means that the registry does not support HEAD.
+fn rejects_head(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 400 | 405 | 406 | 501)
+}
+
+/// Returns whether a response to HEAD is an error that is worth a second request for its explanation.
+fn lacks_reason(response: &Response) -> bool {
+    let status = response.status();
+    let is_error = status.is_client_error() || status.is_server_error();
+    let must_wait = retry_after_ms(response.headers()).is_some();
+    is_error && status != StatusCode::NOT_FOUND && !rejects_head(status) && !must_wait
 }
 
 fn configured_trust(skip_verify: bool, ca: &Option<std::path::PathBuf>) -> Option<Trust> {
@@ -269,7 +415,8 @@ struct Redirects(usize);
 
 impl Redirects {
     /// Returns the target of a redirect, or `None` if the response is not one.
-    fn follow(&mut self, response: &Response) -> Result<Option<Url>, RegistryError> {
+    fn follow(&mut self, reply: &Reply) -> Result<Option<Url>, RegistryError> {
+        let response = &reply.response;
         if !matches!(response.status().as_u16(), 301..=303 | 307 | 308) {
             return Ok(None);
         }
@@ -277,58 +424,17 @@ impl Redirects {
         let from = response.url();
         let to = response.headers().get(LOCATION).and_then(|to| from.join(to.to_str().ok()?).ok());
         let reason = match to.filter(|to| matches!(to.scheme(), "http" | "https")) {
-            None => "the registry redirects to an invalid location",
-            Some(_) if self.0 > REDIRECTS_MAX => "the registry redirects too many times",
-            Some(to) if from.scheme() == "https" && to.scheme() != "https" => {
-                "the registry redirects from HTTPS to plain HTTP"
-            }
+            None => "redirects to an invalid location",
+            Some(_) if self.0 > REDIRECTS_MAX => "redirects too many times",
+            Some(to) if from.scheme() == "https" && to.scheme() != "https" => "redirects from HTTPS to plain HTTP",
             to => return Ok(to),
         };
-        Err(Kind::Refused.because(reason))
+        Err(Kind::Refused.because(format!("{} {reason}", reply.server())))
     }
-}
-
-/// Converts an unsuccessful response to an error whose message starts with `server`.
-async fn success(response: Response, server: &str) -> Result<Response, RegistryError> {
-    let status = response.status();
-    if status.is_success() {
-        return Ok(response);
-    }
-    if status == StatusCode::NOT_FOUND {
-        return Err(Kind::Missing.because("not found in the registry"));
-    }
-    let retry_after_ms = retry_after_ms(response.headers());
-    let detail = detail(&bounded(response, SMALL_BYTES_MAX).await.unwrap_or_default());
-    let kind = match status {
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-            return Err(Kind::Denied.because(format!("{server} denied access{detail}")));
-        }
-        StatusCode::TOO_MANY_REQUESTS => Kind::Limited,
-        _ if status.is_server_error() && retry_after_ms.is_some() => Kind::Limited,
-        _ if status.is_server_error() => Kind::Busy,
-        _ => Kind::Refused,
-    };
-    Err(RegistryError { kind, reason: format!("{server} returned {status}{detail}"), retry_after_ms })
-}
-
-async fn bounded(response: Response, bytes_max: u64) -> Result<Vec<u8>, RegistryError> {
-    let mut bytes = Vec::new();
-    let mut stream = response.bytes_stream();
-    while let Some(chunk) = stream.next().await {
-        bytes.extend_from_slice(&chunk.map_err(|error| transport(&error))?);
-        if bytes.len() as u64 > bytes_max {
-            return Err(Kind::Refused.because(format!("the registry's response is larger than {bytes_max} bytes")));
-        }
-    }
-    Ok(bytes)
 }
 
 fn accept() -> HeaderMap {
     HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(MANIFESTS))])
-}
-
-fn no_credentials() -> RegistryError {
-    Kind::Denied.because("the registry requires credentials, and this machine has none for it")
 }
 
 /// Returns the first offset of a range such as `bytes 10-99/100`.
