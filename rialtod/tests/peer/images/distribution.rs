@@ -92,7 +92,8 @@ async fn neither_a_redirect_nor_a_token_server_passes_a_secret_on() {
     }
     assert!(redirecting.seen().iter().any(|seen| seen.body.contains("refresh_token=secret")));
     let seen = stranger.seen();
-    assert!(seen.len() == 4 && seen.iter().all(|seen| seen.authorization.is_empty()), "{seen:?}");
+    // Two of the four denied requests are HEAD, and are repeated as GET for the reason.
+    assert!(seen.len() == 6 && seen.iter().all(|seen| seen.authorization.is_empty()), "{seen:?}");
     assert!(!format!("{seen:?}").contains("secret"), "{seen:?}");
 
     let circle = Mock::start(|seen| reply(307, "location", &seen.target, "")).await;

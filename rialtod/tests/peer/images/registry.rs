@@ -379,7 +379,7 @@ async fn a_corrupt_blob_is_rejected_and_leaves_nothing() {
     let name = format!("{}/web:1", registry.address);
     let mut other = good.clone();
     other[1000] ^= 1;
-    let cases = [("has the digest", other), ("416", good[..good.len() / 2].to_vec())];
+    let cases = [("has the digest", other), ("the download ended after", good[..good.len() / 2].to_vec())];
     for (reason, bytes) in cases {
         fs::write(&file, bytes).unwrap();
         let error = images.pull(&name, &[], &()).await.unwrap_err();
