@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `registry` | Pulls from a real registry |
 //! | `distribution` | Redirects, credentials, quotas and mirrors of scripted registries |
+//! | `outages` | Retries, dead mirrors and the causes in error messages |
 //! | `damage` | Flipped bits in the store |
 //! | `store` | Garbage collection and the pull election |
 //! | `unpack` | Compatibility with other tools |
@@ -14,6 +15,7 @@
 mod damage;
 mod distribution;
 mod hostile;
+mod outages;
 mod registry;
 mod speed;
 mod store;

@@ -11,6 +11,9 @@ use axum::response::{IntoResponse, Response};
 
 use super::Layout;
 
+/// The header that marks a response as never sent.
+const SILENT: &str = "x-silent";
+
 /// A request that a mock has received.
 #[derive(Clone, Debug)]
 pub struct Seen {
@@ -42,7 +45,11 @@ impl Mock {
                 body: String::from_utf8(axum::body::to_bytes(body, 1 << 20).await.unwrap().into()).unwrap(),
             };
             record.lock().unwrap().push(request.clone());
-            respond(&request)
+            let response = respond(&request);
+            if response.headers().contains_key(SILENT) {
+                std::future::pending::<()>().await;
+            }
+            response
         };
         let router = axum::Router::new().fallback(handle);
         Self { address, seen, server: tokio::spawn(async move { axum::serve(listener, router).await.unwrap() }) }
@@ -85,6 +92,11 @@ pub fn serving(layout: &Layout) -> impl Fn(&Seen) -> Response + Send + Sync + us
             None => StatusCode::NOT_FOUND.into_response(),
         }
     }
+}
+
+/// Leaves a request without a response, and its connection open.
+pub fn silence() -> Response {
+    reply(200, SILENT, "1", "")
 }
 
 /// Returns a response with one header and a text body.
