@@ -10,6 +10,7 @@
 //! | `apparmor` | Exempts tasks from the host's AppArmor profiles |
 //! | `rootfs` | Mounts the root file system |
 //! | `mount_table`, `early_mounts` | Lists the other mounts; makes the standard ones ahead of the library |
+//! | `mount_targets` | Follows the symlinks in the paths of mounts |
 //! | `prepared_mounts` | Mounts that the shim creates on the container's behalf |
 //! | `host_dev` | A bind mount over `/dev` |
 //! | `seccomp`, `docker_seccomp` | The default seccomp profile and user-supplied ones |
@@ -32,6 +33,7 @@ pub(super) mod host_dev;
 mod hybrid_cgroups;
 pub(super) mod init;
 mod mount_table;
+pub(super) mod mount_targets;
 mod prepared_mounts;
 mod program;
 pub(super) mod rootfs;

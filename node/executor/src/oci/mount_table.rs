@@ -12,7 +12,7 @@ use rialto_node_task::mounts::{Mounted, PreparedMounts};
 use rialto_node_task::userns::Users;
 
 use super::container::ContainerError;
-use super::{cdi, early_mounts, host_dev, prepared_mounts, spec};
+use super::{cdi, early_mounts, host_dev, mount_targets, prepared_mounts, spec};
 
 /// Returns the mounts that the library must make below `root`. Some standard mounts are in place when it returns.
 /// `console` is the path of the task's terminal.
@@ -65,8 +65,12 @@ pub fn prepare(
         mounts.push(bind_mount(&cgroups, Path::new("/sys/fs/cgroup"), &options)?);
     }
 
+    // The image `host` has its own `/etc`, and its links lead into read-only directories.
+    let follows_links = !matches!(plan.image, Image::Host);
     for name in &prepared.names {
-        mounts.push(bind_mount(&name.from, Path::new(&name.at), &["bind", access(name.read_only), "nosuid", "nodev"])?);
+        let at = Path::new(&name.at);
+        let at = if follows_links { mount_targets::of_name_file(root, at)? } else { at.to_owned() };
+        mounts.push(bind_mount(&name.from, &at, &["bind", access(name.read_only), "nosuid", "nodev"])?);
     }
     if let Some(terminal) = console {
         mounts.push(bind_mount(terminal, Path::new("/dev/console"), &["bind", "nosuid", "noexec"])?);
@@ -75,7 +79,18 @@ pub fn prepare(
     if users.is_none() {
         mounts = early_mounts::make(root, &plan.bench, mounts)?;
     }
-    mounts.extend(task_mounts(plan, root, prepared)?);
+
+    let standard = mounts.len();
+    for mut mount in task_mounts(plan, root, prepared)? {
+        if follows_links {
+            let at = mount_targets::of_mount(root, &mounts, mount.destination())?;
+            mount.set_destination(at);
+        }
+        mounts.push(mount);
+    }
+
+    // A link may have moved a mount below one that came after it.
+    mounts[standard..].sort_by_key(|mount| mount.destination().components().count());
     Ok(mounts)
 }
 

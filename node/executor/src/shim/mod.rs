@@ -52,6 +52,7 @@ use rialto_node_task::start_gate::Gate;
 use rialto_node_task::{eviction, mounts, passwd, userns};
 
 use crate::oci::container::Process as FirstProcess;
+use crate::oci::mount_targets;
 use control_server::ControlServer;
 use launch::Launcher;
 use rialto_data::model::Container;
@@ -219,7 +220,9 @@ fn first_process(plan: &Plan, root: &std::path::Path) -> Result<FirstProcess, St
             let entrypoint = own_entrypoint.as_ref().unwrap_or(entrypoint);
             let working_dir = own_dir.as_ref().unwrap_or(working_dir);
             let working_dir = if working_dir.is_empty() { "/" } else { working_dir };
-            passwd::make_working_dir(root, plan.remap, working_dir)
+            // The directory may be a link to one that the image lacks.
+            mount_targets::resolve(root, &[], std::path::Path::new(working_dir))
+                .and_then(|resolved| passwd::make_working_dir(root, plan.remap, &resolved.to_string_lossy()))
                 .map_err(|error| format!("cannot create the working directory {working_dir:?}: {error}"))?;
             FirstProcess {
                 arguments: entrypoint.iter().chain(command).cloned().collect(),
