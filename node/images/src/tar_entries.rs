@@ -216,23 +216,36 @@ impl Extensions {
     }
 
     fn member(self, header: &Header) -> Result<TarEntry, ImageError> {
-        let kind = if header.entry_type() == EntryType::GNUSparse { EntryType::Regular } else { header.entry_type() };
+        let fields = header.as_old();
+        let name = self.sparse_path.or(self.path).unwrap_or_else(|| header.path_bytes().into());
+        let kind = match header.entry_type() {
+            EntryType::GNUSparse => EntryType::Regular,
+            // The V7 format has no type for directories, and marks them with a final slash.
+            _ if fields.linkflag == [0] && name.ends_with(b"/") => EntryType::Directory,
+            kind => kind,
+        };
+
         let link = self.link.or_else(|| header.link_name_bytes().map(Into::into));
         let is_link = kind.is_symlink() || kind.is_hard_link();
         let number = |number: io::Result<Option<u32>>| number.ok().flatten().unwrap_or(0);
         let seconds = header.mtime().ok().and_then(|seconds| i64::try_from(seconds).ok()).unwrap_or(0);
         Ok(TarEntry {
-            path: path(&self.sparse_path.or(self.path).unwrap_or_else(|| header.path_bytes().into()))?,
+            path: path(&name)?,
             link: link.filter(|_| is_link).map(|link| path(&link)).transpose()?,
             kind,
-            mode: header.mode().map_err(broken)?,
-            uid: self.uid.map_or_else(|| header.uid(), Ok).map_err(broken)?,
-            gid: self.gid.map_or_else(|| header.gid(), Ok).map_err(broken)?,
+            mode: zero_if_blank(&fields.mode, header.mode()).map_err(broken)?,
+            uid: self.uid.map_or_else(|| zero_if_blank(&fields.uid, header.uid()), Ok).map_err(broken)?,
+            gid: self.gid.map_or_else(|| zero_if_blank(&fields.gid, header.gid()), Ok).map_err(broken)?,
             date: self.date.unwrap_or((seconds, 0)),
             device: (number(header.device_major()), number(header.device_minor())),
             attributes: self.attributes,
         })
     }
+}
+
+/// Reads a blank numeric field as 0, as other readers do.
+fn zero_if_blank<T: Default>(field: &[u8], parsed: io::Result<T>) -> io::Result<T> {
+    if field.iter().all(|byte| matches!(*byte, 0 | b' ')) { Ok(T::default()) } else { parsed }
 }
 
 fn path(bytes: &[u8]) -> Result<PathBuf, ImageError> {
@@ -319,6 +332,23 @@ mod tests {
         for (extensions, kind, own) in [("512", file, 1), ("0", file, 512), ("512", dir, 0), ("11 11", file, 0)] {
             assert!(seen(extensions, kind, own).is_err(), "{extensions}, {kind:?} of {own}");
         }
+    }
+
+    #[test]
+    fn a_v7_directory_with_blank_numbers_is_read() {
+        let mut header = Header::new_old();
+        header.as_old_mut().name[..2].copy_from_slice(b"d/");
+        header.as_old_mut().gid = [b' '; 8];
+        header.set_size(0);
+        header.set_cksum();
+
+        let mut seen = Vec::new();
+        read(&mut &header.as_bytes()[..], |member, _| -> Result<(), ImageError> {
+            seen.push((member.kind, member.uid, member.gid));
+            Ok(())
+        })
+        .unwrap();
+        assert_eq!(seen, [(EntryType::Directory, 0, 0)]);
     }
 
     #[test]

@@ -147,16 +147,24 @@ pub fn layer(
 }
 
 /// Detects gzip or zstd compression and returns the uncompressed stream.
-pub fn decompressed<'a>(mut packed: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+pub fn decompressed<'a>(mut packed: impl Read + 'a) -> Result<Box<dyn Read + 'a>, ImageError> {
     // One read from a pipe or socket may return less than a magic number.
     let mut magic = Vec::new();
-    packed.by_ref().take(4).read_to_end(&mut magic)?;
+    packed.by_ref().take(10).read_to_end(&mut magic)?;
+
+    let is_xz = magic.starts_with(b"\xfd7zXZ\0");
+    let is_bzip2 = magic.starts_with(b"BZh") && magic.ends_with(b"1AY&SY");
+    if is_xz || is_bzip2 {
+        let format = if is_xz { "xz" } else { "bzip2" };
+        return Err(ImageError::Invalid(format!("{format} compression is not supported; use gzip, zstd or none")));
+    }
+
     let packed = BufReader::with_capacity(BUFFER_BYTES, io::Cursor::new(magic.clone()).chain(packed));
     if magic.starts_with(&[0x1f, 0x8b]) {
         return Ok(Box::new(flate2::bufread::MultiGzDecoder::new(packed)));
     }
     // A zstd stream starts with a data frame or a skippable frame.
-    if matches!(magic[..], [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18]) {
+    if matches!(magic[..], [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..]) {
         let mut unpacked = zstd::stream::read::Decoder::with_buffer(packed)?;
         // A frame may request gigabytes of memory. The zstd tools allow 128 MiB.
         unpacked.window_log_max(27)?;
@@ -173,8 +181,17 @@ fn broken(error: io::Error) -> ImageError {
 /// layer.
 fn within(path: &Path) -> Result<PathBuf, ImageError> {
     let refuse = || ImageError::Invalid(format!("the path {} points outside its layer", path.display()));
-    let parts = path.components().filter(|part| !matches!(part, Component::CurDir | Component::RootDir));
-    parts.map(|part| matches!(part, Component::Normal(_)).then_some(part).ok_or_else(refuse)).collect()
+
+    let mut inside = PathBuf::new();
+    for part in path.components() {
+        match part {
+            Component::Normal(name) => inside.push(name),
+            // As in containerd, `..` cancels the name before it, even that of a symlink.
+            Component::ParentDir => inside.pop().then_some(()).ok_or_else(refuse)?,
+            Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
+        }
+    }
+    Ok(inside)
 }
 
 struct Layer<'a> {
@@ -195,8 +212,23 @@ impl Layer<'_> {
         let Some(name) = path.file_name() else {
             return self.set_root_metadata(member).map(|()| None).map_err(ImageError::from);
         };
-        let parent = self.parent(path)?;
         let bytes = name.as_bytes();
+        let parent = match self.parent(path) {
+            // This layer has a file, a dangling link or a whiteout above the entry.
+            Err(ImageError::Io(error))
+                if matches!(error.kind(), io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists) =>
+            {
+                // That already hides everything below it.
+                if bytes.starts_with(WHITEOUT) {
+                    return Ok(None);
+                }
+                if !self.replace_whiteout_above(path)? {
+                    return Err(error.into());
+                }
+                self.parent(path)?
+            }
+            opened => opened?,
+        };
         if bytes == OPAQUE {
             set_xattr(&parent, None, OPAQUE_ATTRIBUTE, b"y")?;
             return Ok(None);
@@ -219,6 +251,25 @@ impl Layer<'_> {
             set_metadata(member, &parent, name)?;
         }
         Ok(kind.is_dir().then(|| date_of(member)))
+    }
+
+    /// Replaces a whiteout among the ancestors of `path` with an opaque directory, because a whiteout applies only to
+    /// lower layers. Returns `false` if there is none.
+    fn replace_whiteout_above(&self, path: &Path) -> io::Result<bool> {
+        for above in path.ancestors().skip(1) {
+            let (Some(parent), Some(name)) = (above.parent(), above.file_name()) else { break };
+            let flags = OFlag::O_DIRECTORY | OFlag::O_RDONLY;
+            let Ok(parent) = open(&self.root, &Path::new(".").join(parent), flags) else { continue };
+            if !is_whiteout(&parent, name) {
+                break;
+            }
+
+            remove(&parent, name)?;
+            mkdirat(&parent, name, Mode::from_bits_truncate(0o755))?;
+            set_xattr(&parent, Some(name), OPAQUE_ATTRIBUTE, b"y")?;
+            return Ok(true);
+        }
+        Ok(false)
     }
 
     /// Creates the entry. Returns `false` if it was skipped.
