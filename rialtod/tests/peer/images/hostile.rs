@@ -180,8 +180,6 @@ fn layers_cannot_write_outside_their_directory() {
         ("link through a dir", Layer::new().dir("a").link("a/b", target).file("a/b/escaped", b"x"), "a/b"),
         ("magic link", Layer::new().link("proc", "/proc/self/root").file("proc/tmp/escaped", b"x"), "proc"),
         ("circle", Layer::new().link("a", "b").link("b", "a").file("a/x", b"x"), "a/x"),
-        ("whiteout through a link", Layer::new().link("door", target).file("door/.wh.kept", b""), "door"),
-        ("opaque through a link", Layer::new().link("door", target).file("door/.wh..wh..opq", b""), "door"),
         ("hard link outside", Layer::new().hard_link("shadow", "/etc/shadow"), "shadow:"),
         ("hard link upwards", Layer::new().hard_link("shadow", &format!("{up}/etc/shadow")), "points outside"),
         ("hard link through a link", Layer::new().link("etc", "/etc").hard_link("shadow", "etc/shadow"), "shadow"),
@@ -199,6 +197,19 @@ fn layers_cannot_write_outside_their_directory() {
         refused(what, &image_of(layer.done()), wanted);
         let left: Vec<_> = fs::read_dir(outside.path()).unwrap().flatten().map(|entry| entry.file_name()).collect();
         assert_eq!(left, ["kept"], "{what}");
+    }
+    // A whiteout below a link has nothing to hide, and must not follow the link.
+    for whiteout in ["door/.wh.kept", "door/.wh.absent", "door/.wh..wh..opq"] {
+        let data = tempfile::tempdir().unwrap();
+        let image = image_of(Layer::new().link("door", target).file(whiteout, b"").done());
+        Images::open(data.path()).unwrap().import(Naming::As("good"), &image[..]).unwrap();
+
+        let left: Vec<_> = fs::read_dir(outside.path()).unwrap().flatten().map(|entry| entry.file_name()).collect();
+        assert_eq!(left, ["kept"], "{whiteout}");
+        let marks = rialto_node_base::sys::xattr::read_if(&fs::File::open(target).unwrap(), |name| {
+            name.starts_with("trusted.overlay.")
+        });
+        assert!(marks.unwrap().is_empty(), "{whiteout}");
     }
     // Some builders write absolute names, which are relative to the layer's root.
     let own =
