@@ -3,20 +3,14 @@
 use std::collections::BTreeSet;
 
 use futures::StreamExt;
-use serde::Deserialize;
 
 use super::Images;
 use super::blob::Digest;
 use super::fetch::Sources;
+use super::go_json::Document;
 use super::manifest::{BlobRef, Manifest, is_index};
+use super::platform::Platform;
 use super::throttle::{Purpose, Throttled};
-
-/// The fields that an index entry's platform and an image's configuration have in common.
-#[derive(Deserialize)]
-struct Platform {
-    architecture: String,
-    os: String,
-}
 
 impl Images {
     /// Returns the Linux architectures of an image, or `None` if no registry reveals them. Without a digest, the name
@@ -27,7 +21,8 @@ impl Images {
         for registry in &sources.registries {
             if let Some(platforms) = platforms(registry, digest.and_then(Digest::parse)).await {
                 let linux = platforms.into_iter().filter(|platform| platform.os == "linux");
-                return Some(linux.map(|platform| platform.architecture).collect());
+                // A platform without an architecture may be for any, so the result is then unknown.
+                return linux.map(|platform| platform.architecture).collect();
             }
         }
         None
@@ -35,26 +30,18 @@ impl Images {
 }
 
 async fn platforms(registry: &Throttled, digest: Option<Digest>) -> Option<Vec<Platform>> {
-    #[derive(Deserialize)]
-    struct Index {
-        manifests: Vec<Entry>,
-    }
-    #[derive(Deserialize)]
-    struct Entry {
-        platform: Option<Platform>,
-    }
     let digest = match digest {
         Some(digest) => digest,
         None => registry.resolve().await.ok()?,
     };
     let document = registry.manifest(&digest).await.ok()?;
     if is_index(&document) {
-        // An entry without a platform may be for any architecture, so the result is then unknown.
-        let index: Index = super::manifest::document("index", &document).ok()?;
-        return index.manifests.into_iter().map(|entry| entry.platform).collect();
+        let index = Document::parse("index", &document).ok()?;
+        let entries = index.root().field("manifests").ok()?.list().ok()?;
+        return entries.iter().map(|entry| Platform::read(&entry.field("platform").ok()?).ok()).collect();
     }
     let config = configuration(registry, &Manifest::read(&document).ok()?.config).await?;
-    Some(vec![serde_json::from_slice(&config).ok()?])
+    Some(vec![Platform::of_config(&config).ok()?])
 }
 
 /// Downloads and verifies an image's configuration. Parsing the manifest has already limited its size.

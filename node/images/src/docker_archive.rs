@@ -2,25 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
 use serde_json::json;
 
-use super::manifest::{BlobRef, document};
+use super::go_json::{Document, Value};
+use super::manifest::BlobRef;
 use super::{ImageError, LAYERS_MAX};
 
 /// One image of an archive.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug)]
 pub struct Saved {
     config: String,
-    #[serde(default)]
-    repo_tags: Option<Vec<String>>,
+    repo_tags: Vec<String>,
     layers: Vec<String>,
 }
 
 /// Parses `manifest.json` and returns its images.
 pub fn read(manifest: &[u8]) -> Result<Vec<Saved>, ImageError> {
-    let all: Vec<Saved> = document("manifest.json", manifest)?;
+    let document = Document::parse("manifest.json", manifest)?;
+    let all = document.root().list()?.iter().map(Saved::read).collect::<Result<Vec<_>, _>>()?;
     if all.is_empty() {
         return Err(ImageError::Invalid("manifest.json in the archive lists no image".into()));
     }
@@ -28,9 +27,17 @@ pub fn read(manifest: &[u8]) -> Result<Vec<Saved>, ImageError> {
 }
 
 impl Saved {
+    fn read(entry: &Value<'_>) -> Result<Self, ImageError> {
+        Ok(Self {
+            config: entry.field("Config")?.text()?,
+            repo_tags: entry.field("RepoTags")?.texts()?,
+            layers: entry.field("Layers")?.texts()?,
+        })
+    }
+
     /// Returns the image's tags in the archive.
     pub fn names(&self) -> &[String] {
-        self.repo_tags.as_deref().unwrap_or_default()
+        &self.repo_tags
     }
 
     /// Builds the equivalent OCI manifest. `files` holds the received files by path.
@@ -40,8 +47,8 @@ impl Saved {
             return Err(ImageError::Invalid(format!("the image has {count} layers; 1 to {LAYERS_MAX} are supported")));
         }
         let find = |path: &String| {
-            files
-                .get(path)
+            clean(path)
+                .and_then(|path| files.get(&path))
                 .ok_or_else(|| ImageError::Invalid(format!("the archive lacks {path}, which its manifest lists")))
         };
         let of = |kind: &str, blob: &BlobRef| json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": blob.digest.to_string(), "size": blob.bytes});
@@ -55,18 +62,15 @@ impl Saved {
     }
 }
 
-/// Returns whether a path can be part of a `docker save` image. The import keeps no other file.
-pub fn is_part(path: &[&str]) -> bool {
-    let is_hex = |text: &str| text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit());
-    match path {
-        // Jib's name for the configuration.
-        ["config.json"] => true,
-        [file] => {
-            // The names that Docker and compatible tools use.
-            let ends = [".json", ".tar", ".tar.gz"].iter().find_map(|end| file.strip_suffix(end));
-            ends.or_else(|| file.strip_prefix("sha256:")).is_some_and(is_hex)
+/// Returns a path of the archive without `.`, `..` and needless slashes, or `None` if it points outside the archive.
+pub fn clean(path: &str) -> Option<String> {
+    let mut parts = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => _ = parts.pop()?,
+            name => parts.push(name),
         }
-        [dir, "layer.tar"] => is_hex(dir),
-        _ => false,
     }
+    Some(parts.join("/"))
 }

@@ -17,6 +17,8 @@ use super::blob::{Digest, Hashing, receive};
 use super::docker_archive::{self, Saved};
 use super::manifest::{BlobRef, Choice, Manifest, choices, is_index};
 use super::name::{Reference, check_name, familiar};
+use super::platform::{Fit, check_config};
+use super::relabel::relabel;
 use super::tar_entries;
 use super::unpack::decompressed;
 use super::{
@@ -28,6 +30,8 @@ const ENTRIES_MAX: usize = 10_000;
 const DEPTH_MAX: usize = 3;
 /// The maximum length of a chain of symlinks.
 const LINKS_MAX: usize = 8;
+/// The maximum length of a path in the archive. Each path stays in memory until the archive ends.
+const PATH_BYTES_MAX: usize = 1024;
 
 /// How to name an imported image.
 #[derive(Clone, Copy, Debug)]
@@ -71,8 +75,7 @@ pub fn archive(
         }
         let parts = parts(&member.path)?;
         match &member.link {
-            Some(target) if member.kind.is_symlink() => importer.link(&parts, target),
-            Some(_) => Err(a_link(&parts)),
+            Some(target) => importer.link(&parts, target, member.kind.is_symlink()),
             None if member.kind.is_dir() => Ok(()),
             None if member.kind.is_file() => importer.put(&parts, content).map_err(torn),
             None => Err(ImageError::Invalid(format!("archive entry {} is not a regular file", parts.join("/")))),
@@ -115,6 +118,8 @@ struct Importer {
     saved: Option<Vec<u8>>,
     files: BTreeMap<String, BlobRef>,
     links: BTreeMap<String, String>,
+    /// A file in `blobs/sha256` whose name is no digest. Only a Docker archive may have one.
+    misnamed: Option<String>,
 }
 
 impl Importer {
@@ -130,6 +135,7 @@ impl Importer {
             saved: None,
             files: BTreeMap::new(),
             links: BTreeMap::new(),
+            misnamed: None,
         })
     }
 
@@ -156,22 +162,28 @@ impl Importer {
             ["manifest.json"] => self.saved = Some(document(from)?),
             ["blobs", "sha256", name] => {
                 // Bazel's rules list such blobs in a Docker manifest and add an extension to layers.
-                let digest = Digest::from_hex(name.strip_suffix(".tar.gz").unwrap_or(name))
-                    .ok_or_else(|| ImageError::Invalid(format!("the blob name {name:?} is not a SHA-256 digest")))?;
+                let Some(digest) = Digest::from_hex(name.strip_suffix(".tar.gz").unwrap_or(name)) else {
+                    self.misnamed = Some(name.to_owned());
+                    return self.put_part(&path.join("/"), from);
+                };
                 let bytes = receive(from, &self.place(&digest), &digest, self.bytes_left)?;
                 self.bytes_left -= bytes;
                 self.blobs.insert(digest.clone());
                 self.files.insert(path.join("/"), BlobRef { digest, bytes });
             }
-            _ if docker_archive::is_part(&path) => self.put_part(&path.join("/"), from)?,
-            // Ignore extra files that other tools add.
-            _ => {}
+            // A Docker manifest may list any file, and it often comes last.
+            _ => self.put_part(&path.join("/"), from)?,
         }
         Ok(())
     }
 
     /// Stores a file whose digest is not known in advance.
     fn put_part(&mut self, path: &str, from: &mut dyn Read) -> Result<(), ImageError> {
+        // If the image needs the file, the import fails later because the archive lacks it.
+        if path.len() > PATH_BYTES_MAX {
+            return Ok(());
+        }
+
         let temporary = self.incoming.path().join("part");
         let mut file = Hashing::new(File::create(&temporary)?);
         io::copy(&mut from.take(self.bytes_left.saturating_add(1)), &mut file)?;
@@ -186,16 +198,18 @@ impl Importer {
         Ok(())
     }
 
-    /// Records a symlink. Docker stores a repeated layer once and links to it, so links between image parts are
-    /// allowed.
-    fn link(&mut self, path: &[String], target: &Path) -> Result<(), ImageError> {
-        let target = target.to_str().ok_or_else(|| a_link(path))?;
-        let target = target.strip_prefix("../").unwrap_or(target);
-        let as_parts = |text: &str| docker_archive::is_part(&text.split('/').collect::<Vec<_>>());
-        if !as_parts(&path.join("/")) || !as_parts(target) {
+    /// Records a link. Docker stores a repeated layer once and links to it, so links within the archive are allowed.
+    fn link(&mut self, path: &[String], target: &Path, is_symlink: bool) -> Result<(), ImageError> {
+        let own = path.join("/");
+        let target = target.to_string_lossy();
+        if target.starts_with('/') || own.len().max(target.len()) > PATH_BYTES_MAX {
             return Err(a_link(path));
         }
-        self.links.insert(path.join("/"), target.to_owned());
+
+        // A symlink starts at its own directory, and a hard link at the archive's root.
+        let target = if is_symlink { format!("{own}/../{target}") } else { target.into_owned() };
+        let target = docker_archive::clean(&target).ok_or_else(|| a_link(path))?;
+        self.links.insert(own, target);
         Ok(())
     }
 
@@ -205,7 +219,14 @@ impl Importer {
         naming: Naming<'_>,
         admits: &dyn Fn(&str, u64) -> bool,
     ) -> Result<ImageInfo, ImageError> {
-        let (bytes, own) = match (&self.index, &self.saved) {
+        if let Some(name) = &self.misnamed
+            && (self.has_layout || self.saved.is_none())
+        {
+            return Err(ImageError::Invalid(format!("the blob name {name:?} is not a SHA-256 digest")));
+        }
+
+        let index = self.index.take();
+        let (bytes, own) = match (&index, &self.saved) {
             (Some(index), _) if self.has_layout => self.choose(index, naming.chosen(), DEPTH_MAX)?,
             (_, Some(saved)) if !self.has_layout => {
                 let saved = docker_archive::read(saved)?;
@@ -244,7 +265,9 @@ impl Importer {
                 )));
             }
         }
-        let config = manifest.config(&read_document(&self.place(&manifest.config.digest))?)?;
+        let config = read_document(&self.place(&manifest.config.digest))?;
+        check_config(&config)?;
+        let config = manifest.config(&config)?;
         // The blobs are already on this file system, so only the unpacked layers need space.
         images.relieve(manifest.bytes().saturating_mul(2))?;
         let lease = images.lease(&[Digest::of(&bytes)], &manifest, Some(&config));
@@ -265,13 +288,23 @@ impl Importer {
     }
 
     /// Returns the manifest for this machine's platform and its name in the archive.
-    fn choose(&self, index: &[u8], name: Option<&str>, depth: usize) -> Result<(Vec<u8>, Option<String>), ImageError> {
+    fn choose(
+        &mut self,
+        index: &[u8],
+        name: Option<&str>,
+        depth: usize,
+    ) -> Result<(Vec<u8>, Option<String>), ImageError> {
         let all: Vec<Choice> =
             choices(index)?.into_iter().filter(|choice| self.blobs.contains(&choice.named.digest)).collect();
         let is_it = |choice: &&Choice| choice.name.as_deref().zip(name).is_some_and(|(own, name)| is_called(own, name));
         let called = all.iter().find(is_it);
         // Entries without a name, such as signatures, are not separate images.
-        let named: Vec<&Choice> = all.iter().filter(|choice| choice.name.is_some()).collect();
+        let mut named: Vec<&Choice> = all.iter().filter(|choice| choice.name.is_some()).collect();
+        // Nor is a 32-bit variant beside a better one.
+        let is_narrow = |choice: &Choice| matches!(choice.fit, Fit::Narrow(_));
+        if named.iter().any(|choice| !is_narrow(choice)) {
+            named.retain(|choice| !is_narrow(choice));
+        }
         let images: BTreeSet<&Digest> = named.iter().map(|choice| &choice.named.digest).collect();
         // A nested index describes one image for several platforms.
         if depth == DEPTH_MAX && called.is_none() && images.len() > 1 {
@@ -284,10 +317,29 @@ impl Importer {
         // `latest` alone is a tag, not a name.
         let own = here.name.as_deref().map(familiar).filter(|name| *name != "latest").map(str::to_owned);
         match (is_index(&bytes), depth) {
-            (false, _) => Ok((bytes, own)),
+            (false, _) => Ok((self.with_listed_architecture(bytes, here)?, own)),
             (true, 0) => Err(ImageError::Invalid("the layout's indexes are nested too deeply".into())),
             (true, _) => self.choose(&bytes, name, depth - 1).map(|(bytes, inner)| (bytes, own.or(inner))),
         }
+    }
+
+    /// Returns the manifest of an index entry, corrected if only the entry says that this machine can run the image.
+    fn with_listed_architecture(&mut self, manifest: Vec<u8>, entry: &Choice) -> Result<Vec<u8>, ImageError> {
+        let Some(architecture) = &entry.architecture else { return Ok(manifest) };
+        let digest = Manifest::read(&manifest)?.config.digest;
+        if !self.blobs.contains(&digest) {
+            return Ok(manifest);
+        }
+
+        let config = read_document(&self.place(&digest))?;
+        if check_config(&config).is_ok() {
+            return Ok(manifest);
+        }
+
+        let corrected = relabel(&manifest, &config, architecture)?;
+        fs::write(self.place(&Digest::of(&corrected.config)), &corrected.config)?;
+        self.blobs.insert(Digest::of(&corrected.config));
+        Ok(corrected.manifest)
     }
 
     fn choose_saved(&self, all: &[Saved], name: Option<&str>) -> Result<(Vec<u8>, Option<String>), ImageError> {
@@ -338,7 +390,7 @@ fn several<'a>(names: impl Iterator<Item = &'a str>) -> ImageError {
 }
 
 fn a_link(path: &[String]) -> ImageError {
-    ImageError::Invalid(format!("archive entry {} is a link, which is not allowed", path.join("/")))
+    ImageError::Invalid(format!("archive entry {} is a link to no file of the archive", path.join("/")))
 }
 
 /// Reports a read error as an invalid archive, unless the disk caused it.

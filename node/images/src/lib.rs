@@ -19,12 +19,13 @@
 //! | Modules | Purpose |
 //! |---|---|
 //! | `name`, `manifest`, `platform`, `blob` | References, manifests, CPU variants and digests |
+//! | `go_json` | Reading JSON as the tools in Go do |
 //! | `names`, `resolve`, `lookup` | Resolving names in the store and at registries |
 //! | `pull`, `fetch`, `download`, `progress` | Pulling an image from peers and registries |
 //! | `pull_election`, `follow` | Pulling each blob from the registry only once per cluster |
 //! | `registry`, `registry_config`, `logins`, `credential_helper` | The registry client, its settings and credentials |
 //! | `gate`, `throttle` | Caching, back-off and rate limits of registry requests, across the cluster |
-//! | `import`, `docker_archive` | Importing archives |
+//! | `import`, `docker_archive`, `relabel` | Importing archives |
 //! | `layers`, `unpack`, `tar_entries`, `implicit_dirs`, `lower_links` | Unpacking layers |
 //! | `streaming`, `writeback` | Unpacking a layer and writing it to the disk while it is downloading |
 //! | `tar_sparse` | Sparse files in the backups of volumes |
@@ -46,6 +47,7 @@ mod follow;
 mod fuzz_entry;
 pub mod gate;
 mod gc;
+mod go_json;
 mod implicit_dirs;
 mod import;
 mod integrity;
@@ -64,6 +66,7 @@ mod pull;
 mod pull_election;
 mod registry;
 mod registry_config;
+mod relabel;
 mod repair;
 mod resolve;
 mod restore;

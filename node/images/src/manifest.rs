@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use oci_spec::image::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest};
 use rialto_data::model::health::{HealthCheck, HealthTest};
-use rialto_node_base::json::check_size;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 
 use super::blob::Digest;
-use super::platform::{architecture, rank};
+use super::go_json::{Document, Value};
+use super::platform::{Fit, Platform};
 use super::{DOCUMENT_BYTES_MAX, ImageError, LAYERS_MAX};
 
 /// A reference to a blob: its digest and size.
@@ -63,9 +61,20 @@ pub struct Healthcheck {
 
 impl Manifest {
     pub fn read(bytes: &[u8]) -> Result<Self, ImageError> {
-        let manifest: ImageManifest = document("manifest", bytes)?;
-        let layers = manifest.layers().iter().map(named).collect::<Result<Vec<_>, _>>()?;
-        let manifest = Self { config: named(manifest.config())?, layers };
+        let document = Document::parse("manifest", bytes)?;
+        let root = document.root();
+        if root.field("fsLayers")?.is_set() {
+            let reason = "the image has Docker's obsolete manifest schema 1; push it again with a current tool";
+            return Err(ImageError::Invalid(reason.into()));
+        }
+
+        let config = root.field("config")?;
+        if !config.is_set() {
+            return Err(ImageError::Invalid("the image's manifest names no configuration".into()));
+        }
+
+        let layers = root.field("layers")?.list()?.iter().map(named).collect::<Result<Vec<_>, _>>()?;
+        let manifest = Self { config: named(&config)?, layers };
         if manifest.layers.is_empty() || manifest.layers.len() > LAYERS_MAX {
             let count = manifest.layers.len();
             return Err(ImageError::Invalid(format!("the image has {count} layers; 1 to {LAYERS_MAX} are supported")));
@@ -87,48 +96,56 @@ impl Manifest {
         std::iter::once(&self.config).chain(&self.layers)
     }
 
-    /// Parses and validates the configuration that this manifest refers to.
+    /// Parses and validates the configuration that this manifest refers to. Its platform does not matter here: that is
+    /// checked once, when the image enters the store.
     pub fn config(&self, bytes: &[u8]) -> Result<Config, ImageError> {
-        let image: ImageConfiguration = document("configuration", bytes)?;
-        let (wanted, found) = (architecture(), image.architecture().to_string());
-        if found != wanted && found != rialto_data::model::shipped::ARCHITECTURE {
-            return Err(ImageError::Invalid(format!("the image is built for {found}, but this machine is {wanted}")));
-        }
-        let ids = image.rootfs().diff_ids().iter();
-        let layers: Option<Vec<Digest>> = ids.map(|id| Digest::parse(id)).collect();
+        let document = Document::parse("configuration", bytes)?;
+        let root = document.root();
+
+        let ids = root.field("rootfs")?.field("diff_ids")?.texts()?;
+        let layers: Option<Vec<Digest>> = ids.iter().map(|id| Digest::parse(id)).collect();
         let layers = layers.filter(|layers| layers.len() == self.layers.len());
         let layers = layers.ok_or_else(|| {
             ImageError::Invalid("the image's configuration and manifest list different layers".into())
         })?;
-        let config = image.config().clone().unwrap_or_default();
+
+        let config = root.field("config")?;
+        let mut entrypoint = config.field("Entrypoint")?.texts()?;
+        // `ENTRYPOINT [""]` is how a Dockerfile clears the entrypoint of its base image.
+        if entrypoint == [""] {
+            entrypoint.clear();
+        }
+
         Ok(Config {
-            entrypoint: config.entrypoint().clone().unwrap_or_default(),
-            command: config.cmd().clone().unwrap_or_default(),
-            environment: config.env().clone().unwrap_or_default(),
-            working_dir: config.working_dir().clone().unwrap_or_default(),
-            user: config.user().clone().unwrap_or_default(),
-            stop_signal: config.stop_signal().clone(),
-            exposed_ports: config.exposed_ports().clone().unwrap_or_default(),
-            volumes: config.volumes().clone().unwrap_or_default(),
-            labels: config.labels().clone().unwrap_or_default().into_iter().collect(),
-            healthcheck: healthcheck(bytes),
+            entrypoint,
+            command: config.field("Cmd")?.texts()?,
+            environment: config.field("Env")?.texts()?,
+            working_dir: config.field("WorkingDir")?.text()?,
+            user: config.field("User")?.text()?,
+            stop_signal: Some(config.field("StopSignal")?.text()?).filter(|signal| !signal.is_empty()),
+            exposed_ports: config.field("ExposedPorts")?.map()?.into_keys().collect(),
+            volumes: config.field("Volumes")?.map()?.into_keys().collect(),
+            labels: config.field("Labels")?.text_map()?,
+            // This is Docker's extension, so an invalid one does not keep containerd from running the image.
+            healthcheck: healthcheck(&config.field("Healthcheck")?).unwrap_or_default(),
             layers,
         })
     }
 }
 
-/// Parses Docker's health check extension. An invalid one is ignored.
-fn healthcheck(bytes: &[u8]) -> Option<Healthcheck> {
-    #[derive(Deserialize)]
-    struct Whole {
-        config: Option<Part>,
+fn healthcheck(check: &Value<'_>) -> Result<Option<Healthcheck>, ImageError> {
+    if !check.is_set() {
+        return Ok(None);
     }
-    #[derive(Deserialize)]
-    #[serde(rename_all = "PascalCase")]
-    struct Part {
-        healthcheck: Option<Healthcheck>,
-    }
-    serde_json::from_slice::<Whole>(bytes).ok()?.config?.healthcheck
+
+    Ok(Some(Healthcheck {
+        test: check.field("Test")?.texts()?,
+        interval: check.field("Interval")?.number()?,
+        timeout: check.field("Timeout")?.number()?,
+        start_period: check.field("StartPeriod")?.number()?,
+        start_interval: check.field("StartInterval")?.number()?,
+        retries: check.field("Retries")?.number()?,
+    }))
 }
 
 /// An entry of an image index.
@@ -137,50 +154,45 @@ pub struct Choice {
     pub named: BlobRef,
     /// The entry's name annotation.
     pub name: Option<String>,
+    /// The entry's architecture. It overrides the one in the configuration, which cross-builds often leave wrong.
+    pub architecture: Option<String>,
+    pub fit: Fit,
 }
 
-/// Returns the index entries for this machine's platform, best match first. An entry may be another index.
+/// Returns the index entries that this machine can run, best match first. An entry may be another index.
 pub fn choices(bytes: &[u8]) -> Result<Vec<Choice>, ImageError> {
-    let index: ImageIndex = document("index", bytes)?;
-    let rank_of = |descriptor: &Descriptor| match descriptor.platform() {
-        None => rank(None),
-        Some(platform) => {
-            let fits = platform.os().to_string() == "linux" && platform.architecture().to_string() == architecture();
-            rank(platform.variant().as_deref()).filter(|_| fits)
-        }
-    };
-    let choice = |descriptor: &Descriptor| {
-        let annotated = |key: &str| descriptor.annotations().as_ref()?.get(key).cloned();
-        let name = annotated("io.containerd.image.name").or_else(|| annotated("org.opencontainers.image.ref.name"));
-        Ok(Choice { named: named(descriptor)?, name })
-    };
-    let mut fitting: Vec<&Descriptor> = index.manifests().iter().filter(|entry| rank_of(entry).is_some()).collect();
-    fitting.sort_by_key(|entry| rank_of(entry));
-    fitting.into_iter().map(choice).collect()
+    let document = Document::parse("index", bytes)?;
+
+    let mut choices = Vec::new();
+    for entry in document.root().field("manifests")?.list()? {
+        let platform = Platform::read(&entry.field("platform")?)?;
+        let Some(fit) = platform.fit() else { continue };
+
+        let mut annotations = entry.field("annotations")?.text_map()?;
+        let name = annotations.remove("io.containerd.image.name");
+        let name = name.or_else(|| annotations.remove("org.opencontainers.image.ref.name"));
+        choices.push(Choice { named: named(&entry)?, name, architecture: platform.architecture, fit });
+    }
+
+    // The sort is stable, so the first of equally good entries wins.
+    choices.sort_by_key(|choice| choice.fit);
+    Ok(choices)
 }
 
 /// Detects an index by its fields, because the media type is often omitted.
 pub fn is_index(bytes: &[u8]) -> bool {
-    #[derive(serde::Deserialize)]
-    struct Shape {
-        manifests: Option<serde::de::IgnoredAny>,
-    }
-    serde_json::from_slice::<Shape>(bytes).is_ok_and(|shape| shape.manifests.is_some())
+    let Ok(document) = Document::parse("index", bytes) else { return false };
+    document.root().field("manifests").is_ok_and(|manifests| manifests.is_set())
 }
 
-fn named(descriptor: &Descriptor) -> Result<BlobRef, ImageError> {
-    let digest = descriptor.digest().to_string();
-    let digest =
-        Digest::parse(&digest).ok_or_else(|| ImageError::Invalid(format!("{digest:?} is not a SHA-256 digest")))?;
-    Ok(BlobRef { digest, bytes: descriptor.size() })
-}
-
-/// Parses one of an image's JSON documents. `what` names it in errors.
-pub fn document<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, ImageError> {
-    // An error may quote a value of any length.
-    let invalid = |error: String| ImageError::Invalid(format!("cannot parse the image's {what}: {error:.500}"));
-    check_size(bytes).map_err(|error| invalid(error.to_string()))?;
-    serde_json::from_slice(bytes).map_err(|error| invalid(error.to_string()))
+fn named(descriptor: &Value<'_>) -> Result<BlobRef, ImageError> {
+    let text = descriptor.field("digest")?.text()?;
+    let Some(digest) = Digest::parse(&text) else {
+        // The text may have any length.
+        let start: String = text.chars().take(200).collect();
+        return Err(ImageError::Invalid(format!("{start:?} is not a SHA-256 digest")));
+    };
+    Ok(BlobRef { digest, bytes: descriptor.field("size")?.number()? })
 }
 
 impl From<Healthcheck> for HealthCheck {
@@ -200,5 +212,59 @@ impl From<Healthcheck> for HealthCheck {
             start_period_ms: ms(check.start_period),
             start_interval_ms: ms(check.start_interval),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::platform::architecture;
+
+    fn config(settings: serde_json::Value) -> Config {
+        let digest = Digest::of(b"").to_string();
+        let blob = json!({"Digest": digest, "SIZE": 1});
+        let manifest = Manifest::read(json!({"Config": blob, "Layers": [blob]}).to_string().as_bytes()).unwrap();
+        let whole = json!({"Config": settings, "RootFS": {"Diff_IDs": [digest]}});
+        manifest.config(whole.to_string().as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn fields_match_in_any_case_but_the_keys_of_maps_keep_theirs() {
+        let config = config(json!({
+            "user": "1000", "cmd": ["id"], "workingdir": "/srv", "env": null, "healthcheck": {"test": ["NONE"]},
+            "volumes": {"/Data": null}, "labels": {"A": null, "a": "b"},
+        }));
+
+        assert_eq!((config.user.as_str(), config.working_dir.as_str()), ("1000", "/srv"));
+        assert_eq!(config.command, ["id"]);
+        assert_eq!(config.healthcheck.unwrap().test, ["NONE"]);
+        assert_eq!(config.volumes, ["/Data"]);
+        assert_eq!((config.labels["A"].as_str(), config.labels["a"].as_str()), ("", "b"));
+    }
+
+    #[test]
+    fn one_empty_word_is_no_entrypoint() {
+        assert!(config(json!({"Entrypoint": [""]})).entrypoint.is_empty());
+        assert_eq!(config(json!({"Entrypoint": ["run", ""]})).entrypoint, ["run", ""]);
+    }
+
+    #[test]
+    fn an_entry_without_a_platform_is_the_last_choice() {
+        let digest = Digest::of(b"").to_string();
+        let entry = |size: u64, os: &str| json!({"digest": digest, "size": size, "platform": {"os": os, "architecture": architecture()}});
+        let entries = [json!({"digest": digest, "size": 1}), entry(2, "windows"), entry(3, "linux"), entry(4, "")];
+        let index = json!({"Manifests": entries}).to_string();
+
+        assert!(is_index(index.as_bytes()));
+        let sizes: Vec<u64> = choices(index.as_bytes()).unwrap().iter().map(|choice| choice.named.bytes).collect();
+        assert_eq!(sizes, [3, 4, 1]);
+    }
+
+    #[test]
+    fn schema_1_is_named_in_the_error() {
+        let error = Manifest::read(br#"{"schemaVersion": 1, "fsLayers": []}"#).unwrap_err();
+        assert!(error.to_string().contains("schema 1"), "{error}");
     }
 }

@@ -213,10 +213,12 @@ impl Images {
     ) -> Result<ImageInfo, ImageError> {
         let mut bytes = sources.manifest(source, digest).await?;
         let mut indexes = Vec::new();
+        let mut is_architecture_listed = false;
         while is_index(&bytes) && indexes.len() < DEPTH_MAX {
             let here = choices(&bytes)?.into_iter().next();
             let here = here
                 .ok_or_else(|| ImageError::Invalid("the image is not available for this machine's platform".into()))?;
+            is_architecture_listed |= here.architecture.is_some();
             indexes.push(bytes);
             bytes = sources.manifest(source, Some(&here.named.digest)).await?;
         }
@@ -231,6 +233,9 @@ impl Images {
         })
         .await?;
         self.obtain(&manifest.config, sources, progress).await?;
+        if !is_architecture_listed {
+            self.check_platform(&manifest)?;
+        }
         let config = self.config_of(&manifest)?;
         let _layers = self.lease(&documents, &manifest, Some(&config));
         progress.begin(&manifest.layers);

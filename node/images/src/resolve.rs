@@ -6,7 +6,7 @@
 use super::blob::Digest;
 use super::integrity::lost;
 use super::manifest::{Config, Manifest, choices, is_index};
-use super::{ImageError, Images};
+use super::{ImageError, Images, platform};
 
 /// The maximum nesting of indexes.
 pub(super) const DEPTH_MAX: usize = 3;
@@ -60,6 +60,12 @@ impl Images {
         // An unpacked layer stays usable when its blob is lost.
         let is_unpacked = || self.config_of(&resolved.manifest).is_ok_and(|config| self.has_layers(&config.layers));
         (has_blobs || is_unpacked()).then_some(resolved)
+    }
+
+    /// Fails if the configuration that a manifest refers to names a platform that this machine cannot run.
+    pub(super) fn check_platform(&self, manifest: &Manifest) -> Result<(), ImageError> {
+        let digest = &manifest.config.digest;
+        platform::check_config(&self.document(digest).ok_or_else(|| lost(&self.blob_file(digest)))?)
     }
 
     /// Reads and verifies the configuration that a manifest refers to.

@@ -51,6 +51,16 @@ pub fn oci_architecture(name: &str) -> &str {
     }
 }
 
+/// Returns the 32-bit architecture whose images a machine of a 64-bit architecture also runs. Both are OCI names.
+#[doc(hidden)]
+pub fn architecture_32_bit(name: &str) -> Option<&'static str> {
+    match name {
+        "amd64" => Some("386"),
+        "arm64" => Some("arm"),
+        _ => None,
+    }
+}
+
 /// A condition on a machine's name or on one of its labels.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Constraint {

@@ -4,8 +4,9 @@ use crate::base::ids::{AppId, PeerId};
 use crate::brain::env::Env;
 use crate::ledger::index::Image;
 use crate::model::app::registry_of;
-use crate::model::constraint::ARCHITECTURE;
+use crate::model::constraint::{ARCHITECTURE, architecture_32_bit};
 use crate::model::{Machine, ServiceSpec};
+use crate::wire::PROTOCOL_V6;
 
 /// The architecture requirement that a machine does not meet, in the form of a constraint. A machine that reports
 /// no architecture meets every requirement.
@@ -14,10 +15,13 @@ pub(super) fn unmet_architecture(env: &Env, app: &AppId, machine: &Machine, serv
     if let Some(wanted) = service.placement.architecture.as_deref().filter(|wanted| *wanted != own) {
         return Some(format!("{ARCHITECTURE} == {wanted} (from the platform key)"));
     }
+
+    // Older peers refuse to pull a 32-bit image.
+    let narrow = if machine.protocol >= PROTOCOL_V6 { architecture_32_bit(own) } else { None };
     let listed = &service.placement.image_architectures;
     let wanted = match listed.is_empty() {
         true => other_architecture_of_import(env, app, service, own)?.to_string(),
-        false if listed.iter().any(|one| one == own) => return None,
+        false if listed.iter().any(|one| one == own || narrow == Some(one.as_str())) => return None,
         false => listed.join("|"),
     };
     Some(format!("{ARCHITECTURE} == {wanted} (from the image)"))
@@ -64,6 +68,20 @@ mod tests {
         web.placement.architecture = Some("amd64".into());
         assert!(unmet(&web, "arm64").is_some() && unmet(&web, "amd64").is_none());
         assert_eq!(unmet_architecture(&brain.env, &shop, &machine(0), &web), None);
+    }
+
+    #[test]
+    fn a_32_bit_image_is_placed_on_the_64_bit_machines_of_its_family() {
+        let brain = founder();
+        let mut web = ServiceSpec { image: "r.example/web".into(), ..ServiceSpec::default() };
+        web.placement.image_architectures = vec!["arm".into()];
+
+        let is_met = |own: &str, protocol: u32| {
+            let machine = Machine { protocol, ..with_architecture(own) };
+            unmet_architecture(&brain.env, &app("shop"), &machine, &web).is_none()
+        };
+        assert_eq!(["arm", "arm64", "amd64"].map(|own| is_met(own, PROTOCOL_V6)), [true, true, false]);
+        assert!(!is_met("arm64", PROTOCOL_V6 - 1));
     }
 
     #[test]

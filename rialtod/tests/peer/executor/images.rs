@@ -131,6 +131,34 @@ async fn an_image_runs_with_its_configuration() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_image_with_dangling_links_and_unusual_entries_runs() {
+    if !containers_run() || !has_busybox() {
+        return;
+    }
+    let mut peer = Peer::new().await;
+    let top = Layer::new()
+        .link("etc/resolv.conf", "../run/resolve/resolv.conf")
+        .link("etc/hosts", "/tmp/hosts")
+        .link("etc/hostname", "/proc/sys/kernel/hostname")
+        .link("data", "/var/lib/data")
+        .link("work", "srv/work")
+        .file(".wh.opt", b"")
+        .file("opt/.wh.removed", b"")
+        .file("opt/other/../new", b"x");
+    let script = "id -u; pwd -P; ls /opt; stat -c %F /etc/hosts; busybox grep -c ' /var/lib/data ' /proc/mounts";
+    let config = json!({
+        "entrypoint": [""], "cmd": ["/bin/sh", "-c", script], "user": "web", "volumes": {"/data": null},
+        "workingdir": "/work",
+    });
+    let layout = Layout::new().image(&[busybox(), top.done()], config);
+    peer.images().import_folder(Naming::As("unusual"), layout.path()).unwrap();
+
+    let (code, printed) = peer.run(of_image("unusual", &[])).await;
+    assert_eq!((code, printed.as_str()), (0, "1000\n/srv/work\nnew\nregular file\n1\n"));
+    peer.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_gets_its_images_stop_signal() {
     if !containers_run() || !has_busybox() {
         return;

@@ -7,6 +7,7 @@
 //! | `damage` | Flipped bits in the store |
 //! | `store` | Garbage collection and the pull election |
 //! | `unpack` | Compatibility with other tools |
+//! | `tolerance` | Unusual images that containerd accepts |
 //! | `hostile` | Invalid and malicious archives |
 //! | `speed` | Benchmarks |
 //! | `support` | Image builders and local registries |
@@ -19,4 +20,5 @@ mod speed;
 mod store;
 mod streaming;
 pub mod support;
+mod tolerance;
 mod unpack;
