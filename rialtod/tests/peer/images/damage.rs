@@ -68,7 +68,7 @@ async fn random_bit_flips_are_repaired_and_never_served() {
     neighbour.import_folder(Naming::As("web"), layout.path()).unwrap();
     let (manifest, config) = (images.manifest("web").unwrap(), images.configuration("web").unwrap());
     let (neighbour, original) = (Neighbour(neighbour), files(data.path()));
-    assert_eq!(original.len(), 12, "a name, five blobs, three unpacked files and their checksums");
+    assert_eq!(original.len(), 15, "a name, five blobs, and three layers with a file, a checksum and a record");
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut random = || {
         state ^= state << 13;
@@ -97,7 +97,9 @@ async fn random_bit_flips_are_repaired_and_never_served() {
         assert!(images.manifest("web").is_none_or(|read| read == manifest), "{case}");
         assert!(images.configuration("web").is_none_or(|read| read == config), "{case}");
         let is_complete = images.verify("web").unwrap();
-        assert_eq!(is_complete, file.ends_with("web.json"), "{case}");
+        // A record is made again from its blob, so the image is complete without it.
+        let is_record = file.parent().unwrap().ends_with("records");
+        assert_eq!(is_complete, is_record || file.ends_with("web.json"), "{case}");
         if is_blob {
             let error = images.repair("web", &[], &()).await.unwrap_err().to_string();
             assert!(error.contains(file.to_str().unwrap()) && error.contains("rialto image import"), "{case}: {error}");
