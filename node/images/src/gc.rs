@@ -15,8 +15,9 @@ use rialto_node_task::dir::{Image, TaskDir};
 use rialto_storage::unless_absent;
 
 use super::blob::Digest;
+use super::layer_names::possible_names;
+use super::layer_records::RECORDS;
 use super::layer_sums::DAMAGED;
-use super::layers::possible_names;
 use super::manifest::{Config, Manifest};
 use super::name::check_name;
 use super::resolve::Resolved;
@@ -270,6 +271,7 @@ impl Images {
             // Until a damaged name is restored, any blob or layer may belong to its image.
             if self.damaged_names().is_empty() {
                 self.set_aside("blobs/sha256", &needed.blobs, &incoming)?;
+                self.set_aside(RECORDS, &needed.blobs, &incoming)?;
                 self.set_aside("layers", &needed.layers, &incoming)?;
             }
             self.delete_partials(partial_for, &leases)?;
@@ -307,9 +309,11 @@ impl Images {
                 needed.layers.insert(name);
             }
         }
-        for digest in self.list().iter().filter_map(|info| Digest::parse(&info.digest)) {
+        for info in self.list() {
+            let Some(digest) = Digest::parse(&info.digest) else { continue };
             let Some(Resolved { digests, manifest }) = self.resolved(&digest) else { continue };
-            needed.add(&digests, &manifest, self.config_of(&manifest).ok().as_ref());
+            needed.add(&digests, &manifest, None);
+            needed.layers.extend(self.names_to_keep(&info.name, &manifest));
         }
         needed
     }
@@ -352,7 +356,7 @@ impl Needed {
     fn add(&mut self, documents: &[Digest], manifest: &Manifest, config: Option<&Config>) {
         self.blobs.extend(documents.iter().map(Digest::hex));
         self.blobs.extend(manifest.blobs().map(|blob| blob.digest.hex()));
-        self.layers.extend(config.iter().flat_map(|config| possible_names(&config.layers)).flatten());
+        self.layers.extend(config.iter().flat_map(|config| possible_names(&config.layers)));
     }
 }
 

@@ -1,8 +1,6 @@
-//! Unpacks layers. Each layer is unpacked once for all images and is complete before a container uses it.
-//!
-//! A layer with hard links to lower layers depends on them. It is unpacked after them and stored under its chain ID, so
-//! only images with the same lower layers share it.
+//! Unpacks layers. A layer is complete before a container uses it, and `layer_names` decides which images share it.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
@@ -13,15 +11,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use rialto_storage::unless_absent;
 
-use super::blob::Digest;
+use super::blob::{Digest, Hashing, check};
 use super::integrity::lost;
-use super::manifest::{Config, Manifest};
+use super::layer_names::ImageLayer;
+use super::layer_records::Record;
 use super::pull::LAYERS_AT_ONCE_MAX;
 use super::unpack::{self, Budget, Unpacked};
 use super::{ImageError, Images, implicit_dirs};
 
 impl Images {
-    /// Returns whether all the layers are unpacked and finalized.
+    /// Returns whether all the layers are unpacked and finalized, in either layout.
     pub(super) fn has_layers(&self, ids: &[Digest]) -> bool {
         self.layer_names(ids).iter().all(|name| self.has_layer(name))
     }
@@ -30,22 +29,15 @@ impl Images {
         self.path("layers").join(name).exists() && !self.path("unsettled").join(name).exists()
     }
 
-    /// Returns the directory name of each layer of an image, lowest first.
-    pub(super) fn layer_names(&self, ids: &[Digest]) -> Vec<String> {
-        let choose =
-            |[own, chained]: [String; 2]| if self.path("layers").join(&chained).exists() { chained } else { own };
-        possible_names(ids).into_iter().map(choose).collect()
-    }
-
-    /// Unpacks an image's layers and syncs them to disk. It runs in parallel because unpacking is CPU-bound.
-    pub(super) fn unpack_all(&self, manifest: &Manifest, config: &Config) -> Result<(), ImageError> {
-        let layers: Vec<_> = manifest.layers.iter().map(|layer| &layer.digest).zip(&config.layers).collect();
-        let (budget, names) = (self.budget(), self.layer_names(&config.layers));
-        let named: Vec<_> = layers.iter().zip(&names).collect();
+    /// Unpacks an image's layers and syncs them to disk. Returns the names of their directories, lowest first.
+    ///
+    /// It runs in parallel because unpacking is CPU-bound.
+    pub(super) fn unpack_all(&self, layers: &[ImageLayer]) -> Result<Vec<String>, ImageError> {
+        let budget = self.budget();
         let next = AtomicUsize::new(0);
         let work = || -> Result<(), ImageError> {
-            while let Some(((blob, id), name)) = named.get(next.fetch_add(1, Ordering::Relaxed)) {
-                self.unpack(blob, id, name, None, &budget)?;
+            while let Some(layer) = layers.get(next.fetch_add(1, Ordering::Relaxed)) {
+                self.unpack(layer, None, &budget)?;
             }
             Ok(())
         };
@@ -56,17 +48,36 @@ impl Images {
             let panicked = |_| Err(ImageError::Io(io::Error::other("the thread that unpacks a layer panicked")));
             others.into_iter().fold(own, |all, other| all.and(other.join().unwrap_or_else(panicked)))
         })?;
+
         // The layers that are still missing have hard links to lower layers.
-        let (budget, mut below) = (self.budget(), Vec::new());
-        for (((blob, id), name), [_, chained]) in named.into_iter().zip(possible_names(&config.layers)) {
-            let mut place = self.path("layers").join(name);
-            if !place.is_dir() {
-                self.unpack(blob, id, &chained, Some(&below), &budget)?;
-                place.set_file_name(chained);
-            }
-            below.push(place);
+        let budget = self.budget();
+        let mut names = Vec::new();
+        let mut below: Vec<PathBuf> = Vec::new();
+        for layer in layers {
+            self.unpack(layer, Some(below.as_slice()), &budget)?;
+            let damaged = || ImageError::Missing(format!("layer {} was damaged after it was unpacked", layer.blob));
+            let name = self.unpacked_name(layer).ok_or_else(damaged)?;
+            below.push(self.path("layers").join(&name));
+            names.push(name);
         }
-        Ok(self.settle(&config.layers)?)
+
+        self.settle(&names)?;
+        Ok(names)
+    }
+
+    /// Rejects an unpacked image that exceeds the limits. The layers that it shares with other images count too.
+    pub(super) fn check_unpacked_size(&self, layers: &[ImageLayer]) -> Result<(), ImageError> {
+        let budget = self.budget();
+        let mut counted = BTreeSet::new();
+        for layer in layers {
+            let damaged = || ImageError::Missing(format!("the record of layer {} is damaged", layer.blob));
+            let record = self.record(&layer.blob).ok_or_else(damaged)?;
+            if counted.insert(layer.name(&record).to_owned()) {
+                budget.spend(record.bytes).map_err(|error| ImageError::Invalid(error.to_string()))?;
+                budget.enter_many(record.entries)?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn budget(&self) -> Arc<Budget> {
@@ -80,85 +91,94 @@ impl Images {
         unpacking.entry(name.to_owned()).or_default().clone()
     }
 
-    /// Unpacks a layer into the directory `name`, unless that exists. Without the directories `below`, a layer that has
-    /// hard links to lower layers is skipped.
+    /// Unpacks a layer, unless the store has it and knows that the blob unpacks to it. Without the directories `below`,
+    /// a layer that has hard links to lower layers is skipped.
     pub(super) fn unpack(
         &self,
-        blob: &Digest,
-        id: &Digest,
-        name: &str,
+        layer: &ImageLayer,
         below: Option<&[PathBuf]>,
         budget: &Budget,
     ) -> Result<(), ImageError> {
-        match self.unpack_blob(blob, id, name, below, budget) {
-            Err(_) if !self.verify_blob(blob)? => Err(lost(&self.blob_file(blob))),
+        match self.unpack_blob(layer, below, budget) {
+            Err(_) if !self.verify_blob(&layer.blob)? => Err(lost(&self.blob_file(&layer.blob))),
             unpacked => unpacked,
         }
     }
 
-    fn unpack_blob(
-        &self,
-        blob: &Digest,
-        id: &Digest,
-        name: &str,
-        below: Option<&[PathBuf]>,
-        budget: &Budget,
-    ) -> Result<(), ImageError> {
-        let place = self.path("layers").join(name);
-        // Do not wait for the verification of an existing layer.
-        if place.is_dir() {
+    fn unpack_blob(&self, layer: &ImageLayer, below: Option<&[PathBuf]>, budget: &Budget) -> Result<(), ImageError> {
+        if self.unpacked_name(layer).is_some() {
             return Ok(());
         }
-        let mutex = self.layer_mutex(name);
+
+        // The directory's name is not known yet, so the threads take turns by blob.
+        let mutex = self.layer_mutex(&layer.blob.hex());
         let _guard = mutex.lock().unwrap_or_else(PoisonError::into_inner);
-        if place.is_dir() {
+        if self.unpacked_name(layer).is_some() {
             return Ok(());
         }
+
         let incoming = self.incoming()?;
         let root = incoming.path().join("layer");
-        let packed = File::open(self.blob_file(blob))?;
-        let Some(Unpacked { digest: found, implied }) = unpack::layer(packed, &root, below, budget)? else {
-            return Ok(());
-        };
-        if found != *id {
-            return Err(ImageError::Invalid(format!("layer {blob} unpacks to {found}, but the image specifies {id}")));
+        let packed = File::open(self.blob_file(&layer.blob))?;
+        match unpack::layer(packed, &root, below, budget)? {
+            Some(unpacked) => self.add_layer(layer, &root, &unpacked),
+            None => Ok(()),
         }
-        self.add_layer(&root, name, &implied)
     }
 
-    /// Unpacks a layer that is still downloading. It takes the layer's mutex only at the end, because a download can
-    /// stall.
+    /// Unpacks a layer that is still downloading. It takes a mutex only at the end, because a download can stall.
     pub(super) fn unpack_stream(
         &self,
         packed: impl io::Read,
-        id: &Digest,
-        name: &str,
+        layer: &ImageLayer,
         budget: &Budget,
     ) -> Result<(), ImageError> {
         let incoming = self.incoming()?;
         let root = incoming.path().join("layer");
-        let Some(Unpacked { digest, implied }) = unpack::layer(packed, &root, None, budget)? else { return Ok(()) };
-        if digest != *id {
-            return Err(ImageError::Invalid(format!("the layer unpacks to {digest}, but the image specifies {id}")));
-        }
-        let mutex = self.layer_mutex(name);
-        let _guard = mutex.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.path("layers").join(name).is_dir() { Ok(()) } else { self.add_layer(&root, name, &implied) }
+        let mut packed = Hashing::new(packed);
+        let Some(unpacked) = unpack::layer(&mut packed, &root, None, budget)? else { return Ok(()) };
+
+        // The download may have discarded these bytes and taken the blob from another source.
+        io::copy(&mut packed, &mut io::sink())?;
+        check(&packed, &layer.blob, u64::MAX)?;
+        self.add_layer(layer, &root, &unpacked)
     }
 
-    /// Moves an unpacked layer into the store. The caller holds the layer's mutex.
-    fn add_layer(&self, root: &Path, name: &str, implied: &[PathBuf]) -> Result<(), ImageError> {
+    /// Verifies an unpacked layer and records its blob. Moves it into the store, unless that has the layer already.
+    fn add_layer(&self, layer: &ImageLayer, root: &Path, unpacked: &Unpacked) -> Result<(), ImageError> {
+        let ImageLayer { blob, id, .. } = layer;
+        let found = &unpacked.digest;
+        if found != id {
+            return Err(ImageError::Invalid(format!("layer {blob} unpacks to {found}, but the image specifies {id}")));
+        }
+
+        let record = Record {
+            diff_id: found.to_string(),
+            bytes: unpacked.bytes,
+            entries: unpacked.entries,
+            has_implied_dirs: !unpacked.implied.is_empty(),
+            has_lower_links: unpacked.has_lower_links,
+        };
+        self.write_record(blob, &record)?;
+
+        let name = layer.name(&record);
+        let mutex = self.layer_mutex(name);
+        let _guard = mutex.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.has_dir(name) {
+            return Ok(());
+        }
         self.forget_sum(name);
-        // The marker reaches the disk before the layer's rename, because the journal preserves the order.
+
+        let implied: &[PathBuf] = if layer.is_dependent(&record) { &unpacked.implied } else { &[] };
         let implied: Vec<&[u8]> = implied.iter().map(|path| path.as_os_str().as_bytes()).collect();
+        // The marker reaches the disk before the layer's rename, because the journal preserves the order.
         fs::write(self.path("unsettled").join(name), implied.join(&0))?;
         fs::rename(root, self.path("layers").join(name))?;
         Ok(())
     }
 
     /// Finalizes layers, lowest first, and syncs them to disk. A partly written layer must never appear complete.
-    fn settle(&self, ids: &[Digest]) -> io::Result<()> {
-        let names = self.layer_names(ids);
+    fn settle(&self, names: &[String]) -> io::Result<()> {
         let layers: Vec<PathBuf> = names.iter().map(|name| self.path("layers").join(name)).collect();
         let mut marks = Vec::new();
         for (number, name) in names.iter().enumerate() {
@@ -185,15 +205,4 @@ impl Images {
         }
         Ok(())
     }
-}
-
-/// Returns the two names that each layer's directory can have: half of its diff ID, and half of its chain ID. Half of a
-/// digest is still unique.
-pub(super) fn possible_names(ids: &[Digest]) -> Vec<[String; 2]> {
-    let mut below: Option<Digest> = None;
-    let names = |id: &Digest| {
-        let chain = below.take().map_or_else(|| id.clone(), |below| Digest::of(format!("{below} {id}").as_bytes()));
-        [id, &*below.insert(chain)].map(|digest| digest.hex()[..32].to_owned())
-    };
-    ids.iter().map(names).collect()
 }

@@ -5,7 +5,8 @@
 //! ```text
 //! images/names/NAME.json      the digest, size and origin of a named image, with a checksum
 //! images/blobs/sha256/HEX     manifests, configurations and compressed layers, as received
-//! images/layers/ID/           a layer unpacked for overlayfs; ID is a prefix of its diff ID or chain ID
+//! images/layers/ID/           a layer unpacked for overlayfs; ID comes from its diff ID or chain ID
+//! images/records/HEX          what the layer blob HEX unpacks to
 //! images/sums/ID              the checksum of an unpacked layer
 //! images/unsettled/ID         marks a layer that is not yet synced; it is deleted at the next start
 //! images/partial/HEX          partly downloaded blobs
@@ -26,6 +27,8 @@
 //! | `gate`, `throttle` | Caching, back-off and rate limits of registry requests, across the cluster |
 //! | `import`, `docker_archive` | Importing archives |
 //! | `layers`, `unpack`, `tar_entries`, `implicit_dirs`, `lower_links` | Unpacking layers |
+//! | `layer_names`, `layer_records`, `link_copies` | Sharing a layer only between images for which it is the same |
+//! | `layout_1` | The layers that earlier releases unpacked |
 //! | `streaming`, `writeback` | Unpacking a layer and writing it to the disk while it is downloading |
 //! | `tar_sparse` | Sparse files in the backups of volumes |
 //! | `integrity`, `layer_sums`, `repair` | Detecting and repairing damaged files |
@@ -49,8 +52,12 @@ mod gc;
 mod implicit_dirs;
 mod import;
 mod integrity;
+mod layer_names;
+mod layer_records;
 mod layer_sums;
 mod layers;
+mod layout_1;
+mod link_copies;
 mod logins;
 mod lookup;
 mod lower_links;
@@ -103,6 +110,8 @@ use gate::Gate;
 use gc::Leases;
 pub use gc::{Freed, Lease};
 pub use import::Naming;
+use layer_names::ImageLayer;
+use layer_records::RECORDS;
 use logins::NoLogins;
 pub use logins::{Login, Logins};
 pub use lookup::LookupError;
@@ -260,7 +269,7 @@ impl Images {
         is_of_peer: bool,
     ) -> io::Result<Self> {
         let _ = remove_tree(&dir.join("incoming"));
-        for name in ["names", "blobs/sha256", "layers", "sums", "unsettled", "partial", "incoming"] {
+        for name in ["names", "blobs/sha256", "layers", RECORDS, "sums", "unsettled", "partial", "incoming"] {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(dir.join(name))?;
         }
         // A crash may have left these layers incomplete. They are unpacked again when needed.
@@ -346,18 +355,17 @@ impl Images {
         }
         let config = self.config_of(&resolved.manifest)?;
         let lease = self.lease(&resolved.digests, &resolved.manifest, Some(&config));
-        self.verify_for_start(&self.stack(&config.layers))?;
-        if !self.has_layers(&config.layers) {
-            // After a crash or damage, a layer may have to be unpacked again.
-            self.unpack_all(&resolved.manifest, &config)?;
-        }
+        self.verify_for_start(&stack(self.layer_names(&config.layers)))?;
+        // After a crash, damage or an upgrade, a layer may have to be unpacked again.
+        let layers = ImageLayer::all(name, &resolved.manifest, &config);
+        let names = self.layers_for_task(&resolved.manifest, &layers)?;
         for name in [name, &with_digest(name, resolved.digest())] {
             self.date(name, SystemTime::now());
         }
         let image = Image::Layers(Box::new(Layers {
             digest: resolved.digest().to_string(),
             store: self.path("layers"),
-            layers: self.stack(&config.layers),
+            layers: stack(names),
             entrypoint: config.entrypoint,
             command: config.command,
             environment: config.environment,
@@ -368,16 +376,6 @@ impl Images {
             health: config.healthcheck.map(Into::into),
         }));
         Ok((image, lease))
-    }
-
-    /// Returns the layers' directory names, topmost first and without duplicates.
-    ///
-    /// Builders repeat the empty layer for each step that changes nothing, and overlayfs rejects a repeated directory.
-    /// The topmost copy hides the others anyway.
-    fn stack(&self, layers: &[Digest]) -> Vec<String> {
-        let mut seen = BTreeSet::new();
-        let names = self.layer_names(layers).into_iter().rev();
-        names.filter(|name| seen.insert(name.clone())).collect()
     }
 
     /// Unpacks the missing layers of a fully downloaded image and gives it its name.
@@ -393,9 +391,12 @@ impl Images {
         is_pinned: bool,
     ) -> Result<ImageInfo, ImageError> {
         let manifest = Manifest::read(manifest_bytes)?;
-        match is_shipped(name) {
-            true => Self::check_shipped(name, manifest_bytes, &manifest)?,
-            false => self.unpack_all(&manifest, &self.config_of(&manifest)?)?,
+        if is_shipped(name) {
+            Self::check_shipped(name, manifest_bytes, &manifest)?;
+        } else {
+            let layers = ImageLayer::all(name, &manifest, &self.config_of(&manifest)?);
+            self.unpack_all(&layers)?;
+            self.check_unpacked_size(&layers)?;
         }
         for document in indexes.iter().map(Vec::as_slice).chain([manifest_bytes]) {
             self.keep(&self.blob_file(&Digest::of(document)), document)?;
@@ -477,6 +478,15 @@ impl Drop for Incoming {
     fn drop(&mut self) {
         let _ = remove_tree(&self.0);
     }
+}
+
+/// Turns the layers' directory names, lowest first, into a list that is topmost first and has no duplicates.
+///
+/// Builders repeat the empty layer for each step that changes nothing, and overlayfs rejects a repeated directory. The
+/// topmost copy hides the others anyway.
+fn stack(names: Vec<String>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    names.into_iter().rev().filter(|name| seen.insert(name.clone())).collect()
 }
 
 fn too_large(limit: u64) -> ImageError {

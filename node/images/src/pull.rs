@@ -16,6 +16,7 @@ use rialto_node_task::dir::Image;
 
 use super::blob::Digest;
 use super::fetch::{Bytes, Fetch, Source, Sources};
+use super::layer_names::ImageLayer;
 use super::logins::Login;
 use super::manifest::{BlobRef, Config, Manifest, choices, is_index};
 use super::name::Reference;
@@ -254,14 +255,14 @@ impl Images {
         progress: &Progress,
     ) -> Result<(), ImageError> {
         let (budget, has_failed) = (self.budget(), &AtomicBool::new(false));
-        let layers = manifest.layers.iter().zip(&config.layers).zip(self.layer_names(&config.layers));
-        let pulls = layers.map(|((layer, id), name)| {
+        let layers = manifest.layers.iter().zip(ImageLayer::all(sources.image, manifest, config));
+        let pulls = layers.map(|(blob, layer)| {
             let budget = budget.clone();
             let pull = async move {
                 match has_failed.load(Ordering::Relaxed) {
                     true => Ok(()),
-                    false if is_shipped(sources.image) => self.obtain(layer, sources, progress).await,
-                    false => self.pull_layer(layer, id, &name, &budget, sources, progress).await,
+                    false if is_shipped(sources.image) => self.obtain(blob, sources, progress).await,
+                    false => self.pull_layer(blob, &layer, &budget, sources, progress).await,
                 }
             };
             pull.boxed()
@@ -277,37 +278,34 @@ impl Images {
 
     async fn pull_layer(
         &self,
-        layer: &BlobRef,
-        id: &Digest,
-        name: &str,
+        blob: &BlobRef,
+        layer: &ImageLayer,
         budget: &Arc<Budget>,
         sources: &Sources<'_>,
         progress: &Progress,
     ) -> Result<(), ImageError> {
         let download = async {
-            self.obtain(layer, sources, progress).await?;
-            progress.is(layer, LayerState::Unpacking);
+            self.obtain(blob, sources, progress).await?;
+            progress.is(blob, LayerState::Unpacking);
             Ok(())
         };
         let unpack = || {
             let images = self.clone();
-            let packed = layer.digest.clone();
-            let id = id.clone();
-            let name = name.to_owned();
+            let layer = layer.clone();
             let budget = budget.clone();
-            self.unpacking(move || images.unpack(&packed, &id, &name, None, &budget))
+            self.unpacking(move || images.unpack(&layer, None, &budget))
         };
-        if !self.unpack_during(download, layer, id, name, budget).await? {
+        if !self.unpack_during(download, blob, layer, budget).await? {
             match unpack().await {
                 // The store already had the blob, but it was damaged.
                 Err(ImageError::Missing(_)) => {
-                    self.obtain(layer, sources, progress).await?;
+                    self.obtain(blob, sources, progress).await?;
                     unpack().await?;
                 }
                 unpacked => unpacked?,
             }
         }
-        progress.is(layer, LayerState::Ready);
+        progress.is(blob, LayerState::Ready);
         Ok(())
     }
 }

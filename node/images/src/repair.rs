@@ -8,6 +8,7 @@ use rialto_data::model::shipped::is_shipped;
 use super::blob::Digest;
 use super::fetch::{Fetch, Sources};
 use super::integrity::lost;
+use super::layer_names::ImageLayer;
 use super::names::Entry;
 use super::throttle::Purpose;
 use super::{ImageError, ImageInfo, Images, Origin, blocking};
@@ -49,7 +50,7 @@ impl Images {
             let Some(resolved) = images.named(&own) else { return Ok(false) };
             let config = images.config_of(&resolved.manifest)?;
             let _lease = images.lease(&resolved.digests, &resolved.manifest, Some(&config));
-            images.unpack_all(&resolved.manifest, &config)?;
+            images.unpack_all(&ImageLayer::all(&own, &resolved.manifest, &config))?;
             Ok(images.is_complete(&own))
         });
         match unpacked.await {

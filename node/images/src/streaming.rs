@@ -13,6 +13,7 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
 use super::blob::Digest;
+use super::layer_names::ImageLayer;
 use super::manifest::BlobRef;
 use super::unpack::Budget;
 use super::writeback::Writeback;
@@ -74,12 +75,11 @@ impl Images {
         &self,
         download: impl Future<Output = Result<(), ImageError>>,
         blob: &BlobRef,
-        id: &Digest,
-        name: &str,
+        layer: &ImageLayer,
         budget: &Arc<Budget>,
     ) -> Result<bool, ImageError> {
         let state = self.download_state(&blob.digest);
-        let is_new = !self.has_blob(&blob.digest) && !self.path("layers").join(name).is_dir();
+        let is_new = !self.has_blob(&blob.digest) && self.unpacked_name(layer).is_none();
         // The pull of another image with this layer waits here, and then finds the layer in the store.
         let Ok(_only) = state.following.try_lock() else {
             download.await?;
@@ -99,12 +99,11 @@ impl Images {
             arrived,
         };
         let images = self.clone();
-        let id = id.clone();
-        let name = name.to_owned();
+        let layer = layer.clone();
         let budget = budget.clone();
         let unpack = blocking(move || {
             let _thread = thread;
-            Ok(images.unpack_stream(packed, &id, &name, &budget).is_ok())
+            Ok(images.unpack_stream(packed, &layer, &budget).is_ok())
         });
         let mut written = state.at.subscribe();
         // A failure drops the sender, which ends the thread.

@@ -23,7 +23,7 @@ use tar::EntryType;
 
 use super::ImageError;
 use super::blob::{Digest, Hashing};
-use super::lower_links;
+use super::link_copies::LinkCopies;
 use super::tar_entries::{self, TarEntry};
 use super::writeback::Writeback;
 
@@ -52,7 +52,11 @@ impl Budget {
 
     /// Accounts for one more file, directory or link.
     fn enter(&self) -> Result<(), ImageError> {
-        match Self::take(&self.entries, 1) {
+        self.enter_many(1)
+    }
+
+    pub fn enter_many(&self, count: u64) -> Result<(), ImageError> {
+        match Self::take(&self.entries, count) {
             true => Ok(()),
             false => Err(ImageError::Invalid("the image has more entries than allowed".into())),
         }
@@ -66,6 +70,14 @@ impl Budget {
                 Err(ImageError::Invalid("the total length of the image's directory paths exceeds the limit".into()))
             }
         }
+    }
+
+    /// Accounts for unpacked bytes.
+    pub fn spend(&self, bytes: u64) -> io::Result<()> {
+        if Self::take(&self.bytes, bytes) {
+            return Ok(());
+        }
+        Err(io::Error::other("the image unpacks to more bytes than allowed; raise the limit with --max-image-size"))
     }
 
     fn take(from: &AtomicU64, amount: u64) -> bool {
@@ -82,12 +94,8 @@ struct Metered<'a, R> {
 impl<R: Read> Read for Metered<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
-        match Budget::take(&self.budget.bytes, count as u64) {
-            true => Ok(count),
-            false => Err(io::Error::other(
-                "the image unpacks to more bytes than allowed; raise the limit with --max-image-size",
-            )),
-        }
+        self.budget.spend(count as u64)?;
+        Ok(count)
     }
 }
 
@@ -97,6 +105,11 @@ pub struct Unpacked {
     pub digest: Digest,
     /// Directories that contain entries but have no entry of their own.
     pub implied: Vec<PathBuf>,
+    pub has_lower_links: bool,
+    /// The length of the uncompressed stream.
+    pub bytes: u64,
+    /// The number of entries, including the implied directories.
+    pub entries: u64,
 }
 
 /// Unpacks a layer into the new directory `root`.
@@ -109,17 +122,21 @@ pub fn layer(
     budget: &Budget,
 ) -> Result<Option<Unpacked>, ImageError> {
     fs::create_dir(root)?;
+    let copies = LinkCopies::new(root, below.unwrap_or_default());
     let root = File::open(root)?.into();
     let buffer = RefCell::new(vec![0; BUFFER_BYTES]);
-    let layer = Layer { root, budget, below, needs_below: Cell::new(false), implied: RefCell::default(), buffer };
+    let layer =
+        Layer { root, budget, below, copies, needs_below: Cell::new(false), implied: RefCell::default(), buffer };
     fchmod(&layer.root, Mode::from_bits_truncate(0o755)).map_err(io::Error::from)?;
     let stream = Metered { inner: decompressed(packed)?, budget };
     // Buffer the stream: the `tar` crate reads headers 512 bytes at a time.
     let mut stream = BufReader::with_capacity(BUFFER_BYTES, Hashing::new(stream));
     // Set directory times last, because each new entry would change them.
     let mut dirs: Vec<(PathBuf, TimeSpec)> = Vec::new();
+    let mut listed = 0_u64;
     let read = tar_entries::read(&mut stream, |member, content| -> Result<(), ImageError> {
         budget.enter()?;
+        listed += 1;
         let path = within(&member.path)?;
         let put = layer.put(&member, content, &path).map_err(|error| match error {
             ImageError::Io(error) => {
@@ -137,13 +154,17 @@ pub fn layer(
         return Ok(None);
     }
     read?;
+    layer.copies.cover_originals(|path| layer.parent(path))?;
     for (path, date) in dirs.iter().rev() {
         layer.date(path, date)?;
     }
     // Data after the archive's end still counts towards the digest.
     io::copy(&mut stream, &mut io::sink()).map_err(broken)?;
     let digest = stream.get_ref().digest();
-    Ok(Some(Unpacked { digest, implied: layer.implied.into_inner().into_iter().collect() }))
+    let has_lower_links = !layer.copies.is_empty();
+    let implied: Vec<PathBuf> = layer.implied.into_inner().into_iter().collect();
+    let entries = listed + implied.len() as u64;
+    Ok(Some(Unpacked { digest, implied, has_lower_links, bytes: stream.get_ref().bytes, entries }))
 }
 
 /// Detects gzip or zstd compression and returns the uncompressed stream.
@@ -181,6 +202,7 @@ struct Layer<'a> {
     root: OwnedFd,
     budget: &'a Budget,
     below: Option<&'a [PathBuf]>,
+    copies: LinkCopies<'a>,
     /// Set when a hard link's target is not in this layer and `below` is unknown.
     needs_below: Cell<bool>,
     /// Directories that were created only as parents of other entries.
@@ -312,7 +334,7 @@ impl Layer<'_> {
         }
     }
 
-    /// Opens the directory that holds a hard link's target, in this layer or else in a lower one.
+    /// Opens the directory that holds a hard link's target, in this layer or else as a copy from a lower one.
     fn link_target_parent(&self, target: &Path, name: &OsStr) -> io::Result<OwnedFd> {
         let parent = Path::new(".").join(target.parent().unwrap_or(Path::new("")));
         match open(&self.root, &parent, OFlag::O_DIRECTORY | OFlag::O_RDONLY) {
@@ -326,7 +348,8 @@ impl Layer<'_> {
         }
         self.needs_below.set(self.below.is_none());
         let missing = || io::Error::new(io::ErrorKind::NotFound, "the target of the hard link does not exist");
-        lower_links::parent_of(target, self.below.unwrap_or_default())?.ok_or_else(missing)
+        let admit = |bytes: u64| self.budget.keep(target).map_err(io::Error::other).and(self.budget.spend(bytes));
+        self.copies.parent_of(target, admit)?.ok_or_else(missing)
     }
 
     /// Opens the parent directory of `path`, creating directories that the archive omitted.

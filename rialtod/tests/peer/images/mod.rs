@@ -6,6 +6,7 @@
 //! | `distribution` | Redirects, credentials, quotas and mirrors of scripted registries |
 //! | `damage` | Flipped bits in the store |
 //! | `store` | Garbage collection and the pull election |
+//! | `sharing` | Layers that several images have, and those of earlier releases |
 //! | `unpack` | Compatibility with other tools |
 //! | `hostile` | Invalid and malicious archives |
 //! | `speed` | Benchmarks |
@@ -15,6 +16,7 @@ mod damage;
 mod distribution;
 mod hostile;
 mod registry;
+mod sharing;
 mod speed;
 mod store;
 mod streaming;

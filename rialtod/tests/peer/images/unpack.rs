@@ -80,13 +80,13 @@ fn attributes(path: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 /// Mounts an image's layers as an overlay in a private mount namespace and returns the resulting tree.
-fn stacked(data: &Path, ids: Vec<String>) -> BTreeMap<PathBuf, Seen> {
-    let layers = data.join("executor/images/layers");
+fn stacked(data: &Path, name: &str) -> BTreeMap<PathBuf, Seen> {
+    let (image, _lease) = Images::open(data).unwrap().shipped_layers(name).unwrap();
     let at = tempfile::tempdir().unwrap();
     let seen = || {
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
-        let lower: Vec<_> = ids.iter().rev().map(|id| layers.join(&id[7..39]).display().to_string()).collect();
+        let lower: Vec<_> = image.layers.iter().map(|layer| image.store.join(layer).display().to_string()).collect();
         let options = format!("lowerdir={}", lower.join(":"));
         mount(Some("overlay"), at.path(), Some("overlay"), MsFlags::MS_RDONLY, Some(options.as_str())).unwrap();
         look(at.path())
@@ -166,10 +166,6 @@ fn everything() -> Vec<Vec<u8>> {
     vec![first.done(), second.done(), third.done()]
 }
 
-fn ids(layers: &[Vec<u8>]) -> Vec<String> {
-    layers.iter().map(|layer| format!("sha256:{}", hex(layer))).collect()
-}
-
 #[test]
 fn the_unpacked_tree_matches_umocis() {
     if !require_root() || !require_program("umoci") {
@@ -184,7 +180,7 @@ fn the_unpacked_tree_matches_umocis() {
     let theirs = look(&bundle.path().join("b/rootfs"));
     let data = tempfile::tempdir().unwrap();
     Images::open(data.path()).unwrap().import_folder(Naming::As("all"), layout.path()).unwrap();
-    let ours = stacked(data.path(), ids(&layers));
+    let ours = stacked(data.path(), "all");
     let paths = |tree: &BTreeMap<PathBuf, Seen>| tree.keys().cloned().collect::<Vec<_>>();
     assert_eq!(paths(&ours), paths(&theirs));
     for (path, ours) in &ours {
@@ -231,7 +227,7 @@ fn archives_of_other_tools_are_imported_as_streams() {
         let images = Images::open(data.path()).unwrap();
         let info = images.import(Naming::OwnOr(None), Trickle(&archive)).unwrap();
         assert_eq!(info.name, name, "{what}");
-        let tree = stacked(data.path(), ids(&layers[..2]));
+        let tree = stacked(data.path(), name);
         assert_eq!(tree[Path::new("f2")].content, [2; 10_000], "{what}");
         let config = images.configuration(&info.name).unwrap();
         assert_eq!((config.command, config.layers.len()), (vec!["x".to_owned()], 3), "{what}");

@@ -1,0 +1,68 @@
+//! Converts the images that releases up to bb2a02a6 unpacked.
+//!
+//! Layout 1 has no records, and a layer in it may carry directory metadata from another image. Such an image is
+//! unpacked again from its stored blobs when a task first needs it. No directory changes in place, because running
+//! tasks may have mounted it.
+
+use std::fs::File;
+use std::io::{self, Read};
+
+use super::blob::Hashing;
+use super::layer_names::ImageLayer;
+use super::manifest::Manifest;
+use super::unpack::decompressed;
+use super::{IMAGE_BYTES_MAX, ImageError, Images};
+
+/// The estimated size of unpacked layers, as a multiple of their compressed size.
+const UNPACKED_FACTOR: u64 = 3;
+
+impl Images {
+    /// Returns the directory names of an image's layers for a task, lowest first. It unpacks what is missing.
+    pub(super) fn layers_for_task(
+        &self,
+        manifest: &Manifest,
+        layers: &[ImageLayer],
+    ) -> Result<Vec<String>, ImageError> {
+        if let Some(names) = self.verified_names(layers) {
+            return Ok(names);
+        }
+
+        let old_names = self.names_in_layout_1(layers);
+        let lacks_record = layers.iter().any(|layer| self.record(&layer.blob).is_none());
+        if !lacks_record || !old_names.iter().all(|name| self.has_layer(name)) {
+            return self.unpack_all(layers);
+        }
+
+        // The image ran before the upgrade. A full disk, a lost blob or the size limit must not stop it now.
+        let is_short = self.is_short_of(manifest.bytes().saturating_mul(UNPACKED_FACTOR))?;
+        if is_short && self.has_true_diff_ids(layers) {
+            return Ok(old_names);
+        }
+        match self.unpack_all(layers) {
+            Err(error) if self.has_true_diff_ids(layers) => {
+                tracing::warn!(%error, "cannot unpack an image again; using the layers of an earlier release");
+                Ok(old_names)
+            }
+            unpacked => unpacked,
+        }
+    }
+
+    /// Checks an image's diff IDs without writing to the disk. A blob that is lost cannot be checked, and passes.
+    fn has_true_diff_ids(&self, layers: &[ImageLayer]) -> bool {
+        layers.iter().all(|layer| match self.record(&layer.blob) {
+            Some(record) => record.confirms(&layer.id),
+            // The verification deletes a damaged blob, which then counts as lost.
+            None => {
+                self.hashes_to_diff_id(layer).unwrap_or(false) || matches!(self.verify_blob(&layer.blob), Ok(false))
+            }
+        })
+    }
+
+    fn hashes_to_diff_id(&self, layer: &ImageLayer) -> Result<bool, ImageError> {
+        let packed = File::open(self.blob_file(&layer.blob))?;
+        let mut stream = decompressed(packed)?.take(self.0.bounds.0.max(IMAGE_BYTES_MAX));
+        let mut seen = Hashing::new(io::sink());
+        io::copy(&mut stream, &mut seen)?;
+        Ok(seen.digest() == layer.id)
+    }
+}
