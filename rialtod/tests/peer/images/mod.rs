@@ -7,6 +7,7 @@
 //! | `outages` | Retries, dead mirrors and the causes in error messages |
 //! | `damage` | Flipped bits in the store |
 //! | `store` | Garbage collection and the pull election |
+//! | `sharing` | Layers that several images have, and those of earlier releases |
 //! | `unpack` | Compatibility with other tools |
 //! | `tolerance` | Unusual images that containerd accepts |
 //! | `hostile` | Invalid and malicious archives |
@@ -18,6 +19,7 @@ mod distribution;
 mod hostile;
 mod outages;
 mod registry;
+mod sharing;
 mod speed;
 mod store;
 mod streaming;
