@@ -37,7 +37,7 @@ impl Images {
         self.names().iter().filter_map(|name| self.entry(name)).map(record).collect()
     }
 
-    /// Fetches a build from the machines that have it, and keeps it like an import.
+    /// Fetches a build from the machines that have it, never from a registry. An imported one is kept like an import.
     #[doc(hidden)]
     pub async fn copy_build(&self, mut build: ImageBuild, fetch: &dyn Fetch) -> Result<(), ImageError> {
         let (name, digest) = (build.name.clone(), parse(&build.digest)?);

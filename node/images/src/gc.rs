@@ -58,6 +58,23 @@ pub(super) struct Needed {
     layers: BTreeSet<String>,
 }
 
+/// The digests of the images that are evicted only after all unused ones.
+#[derive(Clone, Default)]
+pub(super) struct EvictedLast {
+    spare_copies: BTreeSet<String>,
+    last_good: BTreeSet<String>,
+}
+
+/// What an image that can be pulled again is kept for, in the order of eviction.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Value {
+    Unused,
+    /// Another machine has it too.
+    SpareCopy,
+    /// This copy may be the only one.
+    LastGood,
+}
+
 /// The active leases.
 #[derive(Default)]
 pub(super) struct Leases {
@@ -148,16 +165,70 @@ impl Images {
         *self.0.spared.lock().unwrap_or_else(PoisonError::into_inner) = digests;
     }
 
+    /// Sets the digests of the spare copies of images that run on other machines.
+    #[doc(hidden)]
+    pub fn set_spare_copies(&self, digests: BTreeSet<String>) {
+        self.0.evicted_last.lock().unwrap_or_else(PoisonError::into_inner).spare_copies = digests;
+    }
+
+    /// Sets the digests of the services' last good images.
+    #[doc(hidden)]
+    pub fn set_last_good(&self, digests: BTreeSet<String>) {
+        self.0.evicted_last.lock().unwrap_or_else(PoisonError::into_inner).last_good = digests;
+    }
+
+    /// Whether a spare copy of this packed size fits without an eviction.
+    #[doc(hidden)]
+    pub fn has_room_for_spare(&self, bytes: u64) -> io::Result<bool> {
+        Ok(!self.is_short_of(room_for_spare(bytes))?)
+    }
+
+    /// Evicts unused images for a spare copy of this packed size, and returns whether it fits. Blocks.
+    #[doc(hidden)]
+    pub fn make_room_for_spare(&self, bytes: u64) -> Result<bool, ImageError> {
+        let room = room_for_spare(bytes);
+        let unused = self.evictable(Value::Unused).into_iter().map(|info| info.bytes.saturating_mul(SIZE_FACTOR));
+
+        // Evict nothing for a copy that would not fit anyway.
+        if !self.is_short_of(room.saturating_sub(unused.fold(0, u64::saturating_add)))? {
+            self.evict(room, Value::Unused)?;
+        }
+        Ok(self.has_room_for_spare(bytes)?)
+    }
+
     /// Tries to free enough disk space for `bytes` more bytes.
     ///
-    /// It deletes unreferenced data first, then evicts images that can be pulled again, least recently used first. The
-    /// space may still be insufficient afterwards.
+    /// It deletes unreferenced data first, then evicts images that can be pulled again: the unused ones, least recently
+    /// used first, then spare copies, then last good images. The space may still be insufficient afterwards.
     pub fn relieve(&self, bytes: u64) -> Result<Freed, ImageError> {
+        self.evict(bytes, Value::LastGood)
+    }
+
+    /// Returns the droppable images of at most this value, in the order of eviction.
+    fn evictable(&self, value_max: Value) -> Vec<ImageInfo> {
+        let last = self.0.evicted_last.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let value = |info: &ImageInfo| {
+            if last.last_good.contains(&info.digest) {
+                Value::LastGood
+            } else if last.spare_copies.contains(&info.digest) {
+                Value::SpareCopy
+            } else {
+                Value::Unused
+            }
+        };
+
+        let mut images: Vec<ImageInfo> = self.droppable().into_iter().map(|(_, info)| info).collect();
+        images.retain(|info| value(info) <= value_max);
+        images.sort_by_key(value);
+        images
+    }
+
+    fn evict(&self, bytes: u64, value_max: Value) -> Result<Freed, ImageError> {
         if !self.is_short_of(bytes)? {
             return Ok(Freed::default());
         }
         let mut freed = self.sweep(Duration::ZERO)?;
-        for (_, info) in self.droppable() {
+        for info in self.evictable(value_max) {
             if !self.is_short_of(bytes)? {
                 break;
             }
@@ -356,6 +427,11 @@ impl Needed {
     }
 }
 
+/// The disk space that a spare copy needs. It exceeds the estimate, so that the copy does not cause its own eviction.
+fn room_for_spare(bytes: u64) -> u64 {
+    bytes.saturating_mul(SIZE_FACTOR + 1)
+}
+
 /// Returns the disk usage of a directory, including files that have hard links elsewhere.
 fn bytes_below(dir: &Path) -> u64 {
     let mut dirs: Vec<PathBuf> = vec![dir.to_owned()];
@@ -376,6 +452,28 @@ fn bytes_below(dir: &Path) -> u64 {
 mod tests {
     use super::*;
     use crate::Settings;
+
+    #[test]
+    fn spare_copies_go_after_unused_images_and_before_last_good_ones() {
+        let data = tempfile::tempdir().unwrap();
+        // Require more free space than any disk has.
+        let settings = Settings { free_bytes_min: Some(u64::MAX), ..Default::default() };
+        let images = Images::with(data.path(), settings).unwrap();
+        let digest = |name: &str| Digest::of(name.as_bytes()).to_string();
+        for name in ["deployed", "good", "spare", "unused"] {
+            let info = ImageInfo { name: name.into(), digest: digest(name), bytes: 1, layers: Vec::new() };
+            images.write_name(&Entry { info, origin: Origin::Registry("r.example".into()) }).unwrap();
+        }
+        images.spare([digest("deployed")].into());
+        images.set_last_good([digest("good")].into());
+        images.set_spare_copies([digest("spare")].into());
+
+        assert!(!images.make_room_for_spare(1).unwrap());
+        assert_eq!(images.list().len(), 4, "nothing goes for a copy that cannot fit");
+
+        let evicted: Vec<String> = images.relieve(0).unwrap().images.into_iter().map(|info| info.name).collect();
+        assert_eq!(evicted, ["unused", "spare", "good"]);
+    }
 
     #[test]
     fn a_partial_blob_is_kept_while_it_is_in_use() {

@@ -30,7 +30,7 @@
 //! | `tar_sparse` | Sparse files in the backups of volumes |
 //! | `integrity`, `layer_sums`, `repair` | Detecting and repairing damaged files |
 //! | `namespaces` | A separate store for each namespace |
-//! | `builds` | The earlier builds of a tag, and copies of imported images |
+//! | `builds` | The earlier builds of a tag, and copies from other machines |
 //! | `shipped` | Files and directories that ship with apps |
 //! | `restore` | The images of a cluster backup |
 //! | `gc` | Leases, garbage collection and eviction |
@@ -208,6 +208,7 @@ struct Store {
     brought: Mutex<BTreeMap<String, Instant>>,
     /// The digests that are never evicted, because apps name them.
     spared: Mutex<BTreeSet<String>>,
+    evicted_last: Mutex<gc::EvictedLast>,
     connections: Connections,
     /// This machine's record of registry requests, and the way to the cluster's.
     gate: Gate,
@@ -281,6 +282,7 @@ impl Images {
             is_of_peer,
             brought: Mutex::default(),
             spared: Mutex::default(),
+            evicted_last: Mutex::default(),
             connections: Connections::default(),
             gate: Gate::default(),
             coordinator: OnceLock::new(),

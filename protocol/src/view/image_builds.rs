@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::findings::of_service;
 use super::shipped::ring_of;
-use super::{ImageUses, Reach, View};
+use super::{ImageUses, Reach, Spares, View};
 use crate::api::findings::Finding;
 use crate::api::listed;
 use crate::base::ids::PeerId;
@@ -29,6 +29,8 @@ pub struct ImageSurvey {
     pub unrecorded: Vec<ImageBuild>,
     /// The latest [`ImageBuild::brought_at`] on any machine.
     pub latest_import: u64,
+    /// The spare copies of pulled images.
+    pub spares: Spares,
 }
 
 impl View<'_> {
@@ -108,6 +110,7 @@ impl View<'_> {
         let mut builds: Vec<ImageBuild> = tags.into_iter().flat_map(|tag| self.image_builds(tag)).collect();
         self.supersede_built(&mut builds, &deployed);
         let latest_import = builds.iter().map(|build| build.brought_at).max().unwrap_or(0);
+        let spares = self.spare_images(&builds);
         builds.retain(|build| !build.local_names.is_empty() || build.wanted_on.contains(&me));
         let mut unrecorded = Vec::new();
         for image in deployed.images().filter(|image| index.newest_import(self.namespace, &image.name).is_some()) {
@@ -124,7 +127,7 @@ impl View<'_> {
                 }));
             }
         }
-        Some(ImageSurvey { builds, deployed, unrecorded, latest_import })
+        Some(ImageSurvey { builds, deployed, unrecorded, latest_import, spares })
     }
 
     /// Each image that a deploy builds has a tag of its own. It is superseded once a later one is deployed. A user's

@@ -1,19 +1,21 @@
-//! Keeps this machine's part of the imported images: completes their copies, and follows their tags.
+//! Keeps this machine's part of the images: completes the copies of imported ones and follows their tags, and fetches
+//! spare copies of pulled ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use rialto_node_base::background;
-use rialto_node_images::{Fetch, Images};
+use rialto_node_images::{Fetch, ImageError, Images};
 use rialto_node_runner::{Failure, Name, Next, Worker, joined};
 use rialto_primitives::Backoff;
 use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::view::{ImageBuild, ImageSurvey, View};
+use rialto_protocol::view::{ImageBuild, ImageSurvey, SpareCopy, View};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::image_retention::{ImageRetention, make_room_for_spare};
 use super::image_stores::Store;
 use crate::peer::context::{Context, blocking};
 
@@ -29,6 +31,8 @@ const SETTLE: Duration = Duration::from_secs(5);
 const RETRY: Backoff = Backoff::new(SETTLE, Duration::from_secs(600));
 /// The number of concurrent copies. Each namespace has at most one.
 const COPYING_MAX: usize = 4;
+/// The same for spare copies. They have their own limit, because an import waits for its copies.
+const SPARES_MAX: usize = 2;
 
 /// A namespace, and the name and digest of a build.
 type Key = (String, String, String);
@@ -47,6 +51,7 @@ struct Copier {
     missing: BTreeMap<Key, Missing>,
     /// By namespace.
     copying: BTreeMap<String, AbortOnDropHandle<()>>,
+    copying_spares: BTreeMap<String, AbortOnDropHandle<()>>,
     /// By namespace, the time of the latest import that an earlier check saw.
     latest: BTreeMap<String, u64>,
 }
@@ -58,6 +63,7 @@ pub fn start(cx: &Context, store: Store) {
         is_running: false,
         missing: BTreeMap::new(),
         copying: BTreeMap::new(),
+        copying_spares: BTreeMap::new(),
         latest: BTreeMap::new(),
     });
 }
@@ -71,13 +77,8 @@ impl Worker for Copier {
         let began = Instant::now();
         let surveys = self.cx.read(surveys).await?;
         let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, CHECK_EVERY);
-        for (namespace, copy) in std::mem::take(&mut self.copying) {
-            if copy.is_finished() {
-                joined(copy.await)?;
-            } else {
-                self.copying.insert(namespace, copy);
-            }
-        }
+        join_finished(&mut self.copying).await?;
+        join_finished(&mut self.copying_spares).await?;
         let mut before = std::mem::take(&mut self.missing);
         for (namespace, survey) in surveys {
             self.check(&namespace, survey, &mut before).await?;
@@ -98,12 +99,16 @@ impl Copier {
     ) -> Result<(), Failure> {
         let me = self.cx.me;
         let latest = self.latest.insert(namespace.into(), survey.latest_import).unwrap_or(0);
-        if survey.builds.is_empty() && survey.unrecorded.is_empty() {
+        if survey.builds.is_empty() && survey.unrecorded.is_empty() && survey.spares.wanted.is_empty() {
             return Ok(());
         }
         let Ok(store) = self.store.images.in_namespace(namespace) else { return Ok(()) };
         let deployed = survey.builds.iter().filter(|build| build.is_kept_here && survey.deployed.contains(build));
-        store.spare(deployed.map(|build| build.digest.clone()).collect());
+        let kept = deployed.filter(|build| !survey.spares.held.contains(&build.digest));
+        store.spare(kept.map(|build| build.digest.clone()).collect());
+        store.set_spare_copies(survey.spares.held.clone());
+        self.start_spares(&store, &survey.spares.wanted, before);
+
         let now = Instant::now();
         for build in survey.builds.iter().filter(|build| build.wanted_on.contains(&me)) {
             let key = (namespace.to_owned(), build.name.clone(), build.digest.clone());
@@ -124,6 +129,34 @@ impl Copier {
         blocking(move || name_builds(&store, &survey, me, is_first)).await
     }
 
+    /// Starts a spare copy that is still missing at this machine's turn.
+    fn start_spares(&mut self, store: &Images, wanted: &[SpareCopy], before: &mut BTreeMap<Key, Missing>) {
+        let namespace = store.namespace();
+        let now = Instant::now();
+        for spare in wanted {
+            let key = (namespace.to_owned(), spare.build.name.clone(), spare.build.digest.clone());
+            let mut missing = before.remove(&key).unwrap_or(Missing { due: now + SETTLE + spare.wait, retry: RETRY });
+            let is_free = self.copying_spares.len() < SPARES_MAX && !self.copying_spares.contains_key(namespace);
+            if missing.due <= now && is_free {
+                missing.due = now + missing.retry.fail();
+                let copy = self.copy_spare(store.clone(), spare.clone());
+                self.copying_spares.insert(namespace.into(), AbortOnDropHandle::new(copy));
+            }
+            self.missing.insert(key, missing);
+        }
+    }
+
+    fn copy_spare(&self, store: Images, spare: SpareCopy) -> JoinHandle<()> {
+        let retention = self.store.retention.clone();
+        let fetch = self.store.fetch.in_namespace(store.namespace());
+        background::spawn(async move {
+            let image = spare.build.name.clone();
+            if let Err(error) = fetch_spare(&store, &retention, &*fetch, spare).await {
+                tracing::warn!(namespace = store.namespace(), image, %error, "cannot store a spare copy of an image");
+            }
+        })
+    }
+
     /// Copies a build if it is needed, or if a recent revision names it.
     fn copy(&self, store: Images, build: ImageBuild, is_needed: bool) -> JoinHandle<()> {
         let (retention, fetch) = (self.store.retention.clone(), self.store.fetch.in_namespace(store.namespace()));
@@ -136,6 +169,37 @@ impl Copier {
             }
         })
     }
+}
+
+async fn join_finished(copies: &mut BTreeMap<String, AbortOnDropHandle<()>>) -> Result<(), Failure> {
+    for (namespace, copy) in std::mem::take(copies) {
+        if copy.is_finished() {
+            joined(copy.await)?;
+        } else {
+            copies.insert(namespace, copy);
+        }
+    }
+    Ok(())
+}
+
+/// Fetches a spare copy if a service runs the image or may roll back to it, and if the disk has room.
+async fn fetch_spare(
+    store: &Images,
+    retention: &ImageRetention,
+    fetch: &dyn Fetch,
+    spare: SpareCopy,
+) -> Result<(), ImageError> {
+    if !spare.is_running {
+        let earlier = retention.earlier(store.namespace()).await?;
+        if !earlier.last_good_digests().contains(&spare.build.digest) {
+            return Ok(());
+        }
+    }
+
+    if !make_room_for_spare(retention, store, spare.bytes).await? {
+        return Err(ImageError::Missing(rialto_node_images::NO_SPACE.into()));
+    }
+    store.copy_build(spare.build, fetch).await
 }
 
 fn surveys(view: View<'_>) -> Vec<(String, ImageSurvey)> {

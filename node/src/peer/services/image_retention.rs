@@ -54,11 +54,12 @@ impl ImageRetention {
         let namespace = store.namespace().to_owned();
         let survey = self.handle.view(move |view| view.in_namespace(&namespace).image_survey());
         let survey = survey.await.ok_or_else(shutting_down)?.unwrap_or_default();
-        let may_go = |build: &ImageBuild| build.is_superseded || (unused_for.is_some() && !build.is_imported);
+        let may_go = |build: &ImageBuild| build.is_superseded || !build.is_imported;
         let earlier = match survey.builds.iter().any(|build| may_go(build) && !survey.deployed.contains(build)) {
             true => self.earlier(store.namespace()).await?,
             false => ImageUses::default(),
         };
+        store.set_last_good(earlier.last_good_digests());
         let (mut expired, mut spared) = (Vec::new(), BTreeSet::new());
         for build in survey.builds {
             let is_named = survey.deployed.contains(&build) || earlier.contains(&build);
@@ -78,6 +79,18 @@ impl ImageRetention {
         };
         spawn_blocking(collect).await.map_err(io::Error::other)?
     }
+}
+
+/// Whether the disk has room for a spare copy of this packed size. Unused images give way to it.
+pub async fn make_room_for_spare(retention: &ImageRetention, store: &Images, bytes: u64) -> Result<bool, ImageError> {
+    if store.has_room_for_spare(bytes)? {
+        return Ok(true);
+    }
+
+    // This also tells the store which of its images are last good ones.
+    retention.collect(store, RELIEVE_EVERY, None).await?;
+    let store = store.clone();
+    spawn_blocking(move || store.make_room_for_spare(bytes)).await.map_err(io::Error::other)?
 }
 
 /// Both workers pause before their first round, because tasks from before a restart may be about to use their images.

@@ -34,6 +34,19 @@ pub(super) fn add(
         let finding = of_risk(risk, &apps, all);
         all.extend(finding);
     }
+
+    for (app, _) in view.lasting_apps().filter(|(app, _)| apps.contains_key(&(&*app.namespace, &*app.name))) {
+        // The forecast reports the only copy of an imported image as a serious risk.
+        let is_forecast = |finding: &Finding| {
+            forecast.risks.iter().any(|risk| {
+                risk.cause == Cause::Image
+                    && risk.namespace == finding.namespace
+                    && risk.service.as_ref() == Some(&finding.subject)
+            })
+        };
+        all.extend(view.image_copy_findings(app).into_iter().filter(|finding| !is_forecast(finding)));
+    }
+
     if view.members_seen() < 2 {
         all.push(Finding::new(
             Finding::TOO_FEW_MACHINES,

@@ -18,7 +18,7 @@ pub(super) fn of_scope(view: &View<'_>, scope: &str) -> Vec<String> {
         _ => "use a floating address, or try another machine's",
     };
     let public = apps_with(&|one| one.gets_requests() || one.ports.iter().any(|port| port.host.is_some()));
-    let pulled = apps_with(&|one| one.image.split_once('/').is_some_and(|(host, _)| host.contains(['.', ':'])));
+    let pulled = apps_needing_registry(view, scope);
     let mounted = apps_with(&|one| one.container.mounts.filesystems.iter().any(|one| !one.device.starts_with("/dev/")));
     [
         public.map(|apps| format!("the clients of {apps} {entry}")),
@@ -28,4 +28,12 @@ pub(super) fn of_scope(view: &View<'_>, scope: &str) -> Vec<String> {
     .into_iter()
     .flatten()
     .collect()
+}
+
+/// Lists the apps whose images have no second copy in the cluster.
+fn apps_needing_registry(view: &View<'_>, scope: &str) -> Option<String> {
+    let apps = view.lasting_apps().filter(|(app, _)| scope == CLUSTER || app.namespace == scope);
+    let found = apps.filter(|(app, _)| view.failover_needs_registry(app));
+    let names: BTreeSet<String> = found.map(|(app, _)| app.name.clone()).collect();
+    (!names.is_empty()).then(|| listed(names))
 }

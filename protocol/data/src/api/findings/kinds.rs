@@ -89,6 +89,9 @@ kinds! {
     NO_NOTIFICATION = "no_notification", Warning, None, "add a target with `rialto notify create ops --webhook URL`";
     NO_HEARTBEAT = "no_heartbeat", Warning, None, "run `rialto notify create pulse --cluster --heartbeat URL`";
     MACHINE_UNFIT = "machine_unfit", Serious, Some(25), "run `rialto doctor` on the machine";
+    SINGLE_IMAGE_COPY = "single_image_copy", Warning, None,
+        "free disk space on another machine of the same architecture, or add or upgrade one";
+    NO_ROLLBACK_IMAGE = "no_rollback_image", Warning, None, "pull or import the image again";
 }
 
 /// The kinds that `x-rialto.accept` takes. A present failure cannot be accepted.
