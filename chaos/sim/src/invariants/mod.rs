@@ -197,7 +197,7 @@ pub const RESTORES_END: &str = "restores-end";
 pub const RESTORES_TRUE: &str = "restores-true";
 /// A service gets the digest of the tag that it follows, once if there is no fault, or the failure is reported.
 pub const FOLLOWED_IMAGES: &str = "images-followed";
-/// An imported image gets all its copies, and no more if there is no fault.
+/// An imported image gets all its copies, and no more if there is no fault. The pulled image of a service gets two.
 pub const IMAGE_COPIES: &str = "images-copied";
 /// An acknowledged confined run ends, and a lookup finds its true outcome.
 pub const CONFINED_RUNS: &str = "runs-found";

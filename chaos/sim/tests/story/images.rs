@@ -1,11 +1,15 @@
-//! The copies and the retention of imported images, and deploys, rollbacks and forecasts that depend on them.
+//! The copies and the retention of images, and deploys, rollbacks and forecasts that depend on them.
 
+use rialto_operations::findings::findings;
+use rialto_protocol::api::findings::Finding;
 use rialto_protocol::base::ids::{ChangeId, PeerId};
 use rialto_protocol::event::{Description, Request};
+use rialto_protocol::model::constraint::ARCHITECTURE;
 use rialto_protocol::model::sidecar::PreStartStep;
 use rialto_protocol::model::{AppSpec, Executor, PullPolicy, RolloutCommand, ServiceSpec};
-use rialto_protocol::view::{ImageBuild, RevisionImages};
-use rialto_sim::duties::images::{digest, record_of};
+use rialto_protocol::view::{ImageBuild, RevisionImages, SpareCopy};
+use rialto_sim::World;
+use rialto_sim::duties::images::{digest, record_of, record_of_pulled};
 use rialto_sim::foresee::{WhatIf, foresee};
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -201,4 +205,117 @@ fn a_task_waits_while_its_image_is_unreachable_and_a_forecast_says_so() {
     record(&mut cluster, 1, "web", 1, true, false);
     let forecast = foresee(&cluster.view(0).snapshot(), &what_if).unwrap();
     assert!(forecast.waiting.is_empty() && forecast.remarks.is_empty(), "{forecast:?}");
+}
+
+const PULLED: &str = "r.example/web:1";
+
+/// A cluster of machines that store images, with these architectures.
+fn stores(architectures: &[&str]) -> TestCluster {
+    let mut world = World::new(7, architectures.len());
+    for (machine, architecture) in world.machines.iter_mut().zip(architectures) {
+        machine.described_executor = Executor::Container;
+        machine.labels.insert(ARCHITECTURE.into(), (*architecture).into());
+    }
+    world.gather();
+    TestCluster::of(world)
+}
+
+/// Deploys a build of the pulled image, whose task may run anywhere but on `m1`. Returns the task's machine, which has
+/// then pulled the build.
+fn deploy_pulled(cluster: &mut TestCluster, build: u8) -> usize {
+    let mut spec = app(PULLED, 1);
+    let web = spec.services.get_mut("web").unwrap();
+    web.image_digest = Some(digest(build));
+    web.constraints.push("node.hostname != m1".parse().unwrap());
+    web.constraints.push("node.platform.arch == amd64".parse().unwrap());
+    let (change, author) = (ChangeId([build; 16]), "test".into());
+    assert!(accepts(cluster, 0, Request::Deploy { change, author, app: "shop".into(), spec }));
+
+    let host = |cluster: &TestCluster| {
+        let runs =
+            |at: &usize| cluster.containers(*at, "shop").iter().any(|one| one.spec.image_digest == Some(digest(build)));
+        (0..cluster.world.machines.len()).find(runs)
+    };
+    cluster.wait("the task", 60_000, |cluster| host(cluster).is_some());
+    let at = host(cluster).unwrap();
+    record_pulled(cluster, at, build, true);
+    at
+}
+
+fn record_pulled(cluster: &mut TestCluster, at: usize, build: u8, present: bool) {
+    let name = format!("{PULLED}@{}", digest(build));
+    assert!(accepts(cluster, at, record_of_pulled(&name, &digest(build), present)));
+}
+
+/// The machines that are due to fetch a spare copy, in the order of their turns.
+fn turns(cluster: &TestCluster) -> Vec<(usize, SpareCopy)> {
+    let mut all = Vec::new();
+    for at in (0..cluster.world.machines.len()).filter(|at| cluster.world.machines[*at].answers()) {
+        let wanted = cluster.view(at).image_survey().unwrap().spares.wanted;
+        all.extend(wanted.into_iter().map(|spare| (at, spare)));
+    }
+    all.sort_by_key(|(_, spare)| spare.wait);
+    all
+}
+
+fn lacks_second_copy(cluster: &TestCluster, at: usize) -> bool {
+    findings(&cluster.view(at), "default", Some("shop")).iter().any(|one| one.kind == Finding::SINGLE_IMAGE_COPY)
+}
+
+#[test]
+fn a_running_image_gets_a_second_copy_where_its_service_could_run() {
+    let mut cluster = stores(&["amd64", "amd64", "amd64", "arm64"]);
+    let host = deploy_pulled(&mut cluster, 1);
+    let other = 2 - host;
+    let needs_registry = |cluster: &TestCluster| {
+        let view = cluster.view(1);
+        view.lasting_apps().any(|(app, _)| view.failover_needs_registry(app))
+    };
+
+    // The machine that the constraint excludes only stands in, and that of the other architecture has no turn.
+    let wanted = turns(&cluster);
+    let order: Vec<(usize, bool)> = wanted.iter().map(|(at, spare)| (*at, spare.wait.is_zero())).collect();
+    assert_eq!(order, [(other, true), (1, false)]);
+    assert_eq!(wanted[0].1.build.holders, [cluster.world.machines[host].id]);
+
+    assert!(!lacks_second_copy(&cluster, 1), "the copy may still be on its way");
+    cluster.run(30_000);
+    assert!(lacks_second_copy(&cluster, 1) && needs_registry(&cluster));
+
+    record_pulled(&mut cluster, other, 1, true);
+    assert!(turns(&cluster).is_empty() && !lacks_second_copy(&cluster, 1) && !needs_registry(&cluster));
+    let may_give_up = |at: usize| cluster.view(at).image_survey().unwrap().spares.held.contains(&digest(1));
+    assert_eq!((may_give_up(host), may_give_up(other)), (false, true));
+
+    cluster.world.crash(host, true);
+    cluster.wait("another copy", 60_000, |cluster| matches!(turns(cluster)[..], [(1, _)]));
+}
+
+#[test]
+fn a_cluster_of_one_machine_wants_no_second_copy() {
+    let mut cluster = stores(&["amd64"]);
+    deploy_pulled(&mut cluster, 1);
+    cluster.run(30_000);
+    assert!(turns(&cluster).is_empty() && !lacks_second_copy(&cluster, 0));
+}
+
+#[test]
+fn the_last_good_image_leaves_a_draining_machine_and_its_loss_is_a_finding() {
+    let mut cluster = stores(&["amd64", "amd64"]);
+    for build in 1..=2 {
+        assert_eq!(deploy_pulled(&mut cluster, build), 0);
+        cluster.run(60_000);
+    }
+    record_pulled(&mut cluster, 1, 2, true);
+    let earlier = cluster.view(0).history_of_images("shop").images(&mut RevisionImages::default());
+    assert_eq!(Vec::from_iter(earlier.last_good_digests()), [digest(1)]);
+    assert!(turns(&cluster).is_empty() && cluster.view(1).rollback_image_findings(&earlier).is_empty());
+
+    assert!(accepts(&mut cluster, 0, Request::Drain { on: true }));
+    let wanted = turns(&cluster);
+    assert!(matches!(&wanted[..], [(1, spare)] if spare.build.digest == digest(1) && !spare.is_running), "{wanted:?}");
+
+    record_pulled(&mut cluster, 0, 1, false);
+    let kinds: Vec<&str> = cluster.view(1).rollback_image_findings(&earlier).iter().map(|one| one.kind).collect();
+    assert_eq!(kinds, [Finding::NO_ROLLBACK_IMAGE]);
 }
