@@ -198,7 +198,7 @@ fn a_source_has_variables_stops_at_damage_and_can_be_held() {
         assert!(output.code != 0 && output.stderr.contains(text) && !output.stderr.contains("hunter2"), "{output:?}");
     };
     let first = commit("v1.9", "old");
-    for tag in ["v1.10", "v1.10rc1", "vendor"] {
+    for tag in ["v1.10", "v1.10rc1", "v1.11.0-0", "vendor"] {
         commit(tag, "old");
     }
     let last = commit("v2.0-rc1", "new");

@@ -1,5 +1,6 @@
 #!/bin/sh
 # Reads DIRECTORY of a commit of REPO. The commit stays in the directory CLONE. The first argument names the step:
+#   tags          prints the output of ls-remote for the tags that start with the pattern TAG
 #   poll          prints nothing if the commit is KNOWN, and otherwise a line with its ID, a line with its subject, the
 #                 output of ls-tree, and the paths of the LFS pointers
 #   files PATH…   prints these paths of the commit KNOWN as a tar archive
@@ -54,11 +55,8 @@ locate() {
     return
   fi
   if [ -n "$TAG" ]; then
-    remote 30 ls-remote --tags --sort=-v:refname -- "$REPO" "refs/tags/$TAG" "refs/tags/$TAG^{}" >refs
-    # A wildcard stands only for the numbers of a version, so v* matches neither v2.0rc1 nor vendor.
-    version=$(printf %s "$TAG" | sed 's/[.+(){}|$]/[&]/g; s/?/[0-9]/g; s/\*/v?[0-9._-]*/g')
-    ref=$(cut -f 2 refs | grep -m 1 -xE "refs/tags/$version([+][0-9A-Za-z.-]+)?") ||
-      fail "the repository has no tag $TAG; a wildcard matches only the numbers of a version"
+    ref=refs/tags/$TAG
+    remote 30 ls-remote --tags -- "$REPO" "$ref" "$ref^{}" >refs
   else
     ref=refs/heads/$BRANCH
     remote 30 ls-remote --heads -- "$REPO" "$ref" >refs
@@ -70,7 +68,13 @@ locate() {
       "$ref") commit=${commit:-$id} ;;
     esac
   done <refs
-  [ -n "$commit" ] || fail "the repository has no branch $BRANCH"
+  [ -z "$commit" ] || return 0
+  [ -z "$TAG" ] || fail "the repository has no tag $TAG"
+
+  remote 30 ls-remote --symref -- "$REPO" HEAD >refs
+  default=$(sed -n 's|^ref: refs/heads/\(.*\)[[:space:]]HEAD$|\1|p' refs | head -n 1 | cut -b 1-100)
+  [ -n "$default" ] || fail "the repository has no branch $BRANCH"
+  fail "the repository has no branch $BRANCH; its default branch is $default, so try --branch $default"
 }
 
 fetch() {
@@ -83,7 +87,10 @@ fetch() {
 
 step=$1
 shift
-if [ "$step" = poll ]; then
+if [ "$step" = tags ]; then
+  remote 30 ls-remote --tags -- "$REPO" "refs/tags/$TAG*"
+  exit
+elif [ "$step" = poll ]; then
   locate
   [ "$commit" != "$KNOWN" ] || exit 0
   fetch

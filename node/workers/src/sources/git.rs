@@ -2,10 +2,12 @@
 //!
 //! Credentials travel in the session, so they enter neither the ledger nor a log.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rialto_operations::sources::{Commit, SourceSpec, Transport};
+use rialto_node_base::background::spawn_blocking;
+use rialto_operations::sources::{Commit, SourceSpec, Transport, highest_tag};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::api::session::Exec;
 use rialto_protocol::model::namespace::qualify;
@@ -23,6 +25,8 @@ const SCRIPT: &str = include_str!("fetch.sh");
 const STEP_TIMEOUT: Duration = Duration::from_secs(720);
 /// The maximum size of the list of a commit's files, in bytes.
 const LISTING_BYTES_MAX: usize = 24 << 20;
+/// The maximum size of the list of the tags that may match a pattern, in bytes.
+const TAGS_BYTES_MAX: usize = 8 << 20;
 /// The maximum size of a secret, in bytes. All variables must fit in one frame.
 const SECRET_BYTES_MAX: usize = 16 << 10;
 
@@ -72,6 +76,17 @@ impl Repository {
         Exec { command, environment, ..Exec::default() }
     }
 
+    /// Makes the later steps use the highest tag that matches a pattern. Returns that tag's commit.
+    async fn select_tag(&mut self, pattern: String) -> Result<String, String> {
+        let listing = self.read(self.exec("tags", "", Vec::new()), TAGS_BYTES_MAX).await?;
+        let selected = spawn_blocking(move || parse_tags(&listing, &pattern)).await;
+        let (tag, commit) = selected.map_err(|error| error.to_string())??;
+
+        self.environment.retain(|variable| !variable.starts_with("TAG="));
+        self.environment.push(format!("TAG={tag}"));
+        Ok(commit)
+    }
+
     /// If the task is lost meanwhile, a new one runs the step again.
     async fn read(&self, exec: Exec, bytes_max: usize) -> Result<Vec<u8>, String> {
         let run = || timeout(STEP_TIMEOUT, collect(self.task.run(exec.clone(), bytes([])), bytes_max));
@@ -104,8 +119,19 @@ pub async fn fetch(task: &Arc<GitTask>, spec: SourceSpec, known: Option<&str>) -
         secret = Some(value.map_err(|error| error.to_string())?.ok_or_else(|| format!("secret {name} is not set"))?);
     }
     let environment = variables(&spec, secret.as_deref())?;
-    let directory = Some(format!("/tmp/clone-{}", new_change().hex()));
-    let mut clone = Repository { task: task.clone(), directory, environment, _turn };
+    let mut clone = Repository { task: task.clone(), directory: None, environment, _turn };
+
+    // A pinned commit overrides the tag.
+    if spec.commit.is_none()
+        && let Some(pattern) = spec.tag.clone().filter(|tag| tag.contains(['*', '?']))
+    {
+        let commit = clone.select_tag(pattern).await?;
+        if known == Some(commit.as_str()) {
+            return Ok(None);
+        }
+    }
+
+    clone.directory = Some(format!("/tmp/clone-{}", new_change().hex()));
     let output = clone.read(clone.exec("poll", known.unwrap_or_default(), Vec::new()), LISTING_BYTES_MAX).await?;
     if output.is_empty() {
         clone.directory = None;
@@ -150,6 +176,23 @@ fn token_user(url: &str) -> &'static str {
     if host.is_some_and(|host| host.eq_ignore_ascii_case("bitbucket.org")) { "x-token-auth" } else { "x-access-token" }
 }
 
+/// Reads the output of the step `tags`. Returns the highest tag that matches, and its commit.
+fn parse_tags(listing: &[u8], pattern: &str) -> Result<(String, String), String> {
+    if listing.len() > TAGS_BYTES_MAX {
+        return Err(format!("the repository has too many tags like {pattern}; use a narrower pattern"));
+    }
+    let listing = String::from_utf8_lossy(listing);
+    let tags: BTreeMap<&str, &str> =
+        listing.lines().filter_map(|line| line.split_once("\trefs/tags/")).map(|(id, name)| (name, id)).collect();
+
+    let tag = highest_tag(pattern, tags.keys().copied()).ok_or_else(|| {
+        format!("the repository has no tag {pattern}; a wildcard matches only versions, and skips pre-releases")
+    })?;
+    // An annotated tag has a second line, with the commit to which it points.
+    let commit = tags.get(format!("{tag}^{{}}").as_str()).copied().unwrap_or(tags[tag]);
+    Ok((tag.to_owned(), commit.to_owned()))
+}
+
 /// Reads the output of a poll.
 fn parse(output: &[u8], directory: &str) -> Option<(Commit, Result<Tree, String>)> {
     let [id, subject, listing] = output.splitn(3, |byte| *byte == b'\n').collect::<Vec<_>>()[..] else { return None };
@@ -189,6 +232,15 @@ mod tests {
         for (spec, secret) in [(&https, "a\nhost=other"), (&https, "\n"), (&ssh, "hunter2")] {
             assert!(!last_two(spec, secret).unwrap_err().contains("hunter2"));
         }
+    }
+
+    #[test]
+    fn the_highest_tag_comes_with_its_commit() {
+        let listing = b"a\trefs/tags/v1.0\nb\trefs/tags/v2.0\nc\trefs/tags/v2.0^{}\nd\trefs/tags/v3.0-0\n";
+        assert_eq!(parse_tags(listing, "v*"), Ok(("v2.0".into(), "c".into())));
+        assert_eq!(parse_tags(listing, "v1.*"), Ok(("v1.0".into(), "a".into())));
+        assert!(parse_tags(listing, "v3.*").unwrap_err().contains("no tag v3.*"));
+        assert!(parse_tags(&vec![b'\n'; TAGS_BYTES_MAX + 1], "v*").unwrap_err().contains("too many"));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `spec` | The definition of a source, and its validation |
+//! | `tags` | The tag that a pattern selects |
 //! | `status` | The worker's report, and each peer's duties |
 //! | `changes` | What an app's history says about its source |
 //! | `damage` | The changes that a source makes only if a user has accepted them |
@@ -25,6 +26,7 @@ mod outcomes;
 mod row;
 mod spec;
 mod status;
+mod tags;
 
 pub use damage::{Reading, damage, fingerprint};
 pub use follower::Follower;
@@ -33,3 +35,5 @@ pub use row::{RowDraft, SourcePoll, SourceRow, SourceState, Sources};
 pub use spec::{Source, SourceSpec, Transport};
 pub use status::{Commit, Duties, Status, failures, worker_key};
 pub(crate) use status::{failed_commit, line};
+#[doc(hidden)]
+pub use tags::highest_tag;
