@@ -6,6 +6,7 @@ use std::str::FromStr;
 use rialto_node_base::labels::{NAME_MAX, VALUE_MAX, check_label, check_value, short};
 use rialto_node_task::devices::DeviceClass;
 use rialto_protocol::model::Resources;
+use rialto_protocol::model::build_task::PROXY_ALLOWANCE;
 use rialto_protocol::model::constraint::GPU_MODEL;
 use rialto_protocol::model::host_namespace::HostNamespace;
 use rialto_protocol::model::resources::{
@@ -134,11 +135,14 @@ pub fn with_devices(mut resources: Resources, classes: &BTreeMap<String, DeviceC
 pub fn allowance(text: &str) -> Result<String, String> {
     let beginnings = ["cap=", "device=", "bind=/", "mount=", "seccomp=unconfined"];
     let known = beginnings.iter().any(|beginning| text.starts_with(beginning)) || HostNamespace::is_permission(text);
-    if (known || text == "privileged") && text.len() <= VALUE_MAX && !text.contains(char::is_control) {
+    if (known || ["privileged", PROXY_ALLOWANCE].contains(&text))
+        && text.len() <= VALUE_MAX
+        && !text.contains(char::is_control)
+    {
         return Ok(text.into());
     }
     let known = "privileged, cap=NAME, cap=*, seccomp=unconfined, pid=host, ipc=host, uts=host, cgroup=host, \
-                 mount=TYPE:SOURCE, device=/dev/NAME or bind=/PATH";
+                 mount=TYPE:SOURCE, device=/dev/NAME, bind=/PATH or build-proxy";
     Err(format!("{:?} is not a valid allow entry; use {known}", short(text)))
 }
 

@@ -108,7 +108,8 @@ pub struct Layer {
     #[arg(long, value_name = "container|null", hide_possible_values = true)]
     pub executor: Option<ExecutorKind>,
     /// Extra privilege that tasks may request: `privileged`, `cap=NET_ADMIN`, `seccomp=unconfined`, `device=/dev/fuse`
-    /// or `bind=/srv/*`; a trailing * matches any suffix; may be repeated
+    /// or `bind=/srv/*`; a trailing * matches any suffix; `build-proxy` gives builds this machine's HTTP proxy and its
+    /// password; may be repeated
     #[arg(long, value_name = "PRIVILEGE", value_parser = attributes::allowance)]
     #[serde(deserialize_with = "attributes::allowances")]
     pub allow: Vec<String>,

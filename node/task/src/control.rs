@@ -15,6 +15,8 @@ use super::dir::Exit;
 /// The argument after the task's directory that makes `rialtod enter` kill all of a command's processes when its session
 /// closes.
 pub const CHECK_FLAG: &str = "--check";
+/// The variables of `rialtod enter` that it passes on to the command of its session.
+pub const PROXY_VARIABLES: [&str; 4] = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"];
 
 /// The argument before the directory that makes `rialtod shim` run a test container.
 #[doc(hidden)]

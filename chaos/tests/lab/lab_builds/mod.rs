@@ -2,6 +2,7 @@
 //! `newer` builds with a recent buildah.
 
 mod forge;
+mod http_proxy;
 mod large;
 mod newer;
 

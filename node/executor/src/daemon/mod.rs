@@ -19,6 +19,7 @@
 //! | `open_requests`, `socket_table` | Waits for the requests of a stopping task; reads the sockets of a task |
 //! | `deadlines` | Lease deadlines on their way to shims |
 //! | `sessions`, `logs`, `stats` | Exec, attach and copy; logs; resource usage |
+//! | `http_proxy`, `proxy_relay` | The machine's HTTP proxy in the sessions of git and builds |
 //! | `docker_socket` | The socket of the read-only Docker API |
 //! | `etc`, `name_files` | The files that tasks see in `/etc` |
 //! | `workload` | The API sockets of tasks with a workload identity |
@@ -34,6 +35,7 @@ mod etc;
 mod fork_client;
 mod health;
 mod health_tls;
+mod http_proxy;
 mod ipv4_probe;
 mod listeners;
 pub mod logs;
@@ -45,6 +47,7 @@ mod open_requests;
 mod parent_cgroups;
 mod port_readiness;
 mod prepare;
+mod proxy_relay;
 mod reservations;
 mod resize;
 pub(super) mod sessions;

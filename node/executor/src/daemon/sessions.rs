@@ -21,6 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, oneshot};
 
+use super::http_proxy::SessionProxy;
 use super::stats::{self, Usage};
 use super::task_table::Phase;
 use crate::daemon::supervisor::Supervisor;
@@ -39,6 +40,7 @@ impl Sessions {
     }
 
     /// Like [`Sessions::enter`]. If `revoked` completes, closing the connection ends every process of the session.
+    /// In the task of git or of a build, the session may get the machine's HTTP proxy.
     #[doc(hidden)]
     pub fn enter_revocable(
         &self,
@@ -49,7 +51,9 @@ impl Sessions {
         let (notices, theirs) = std::os::unix::net::UnixStream::pair()?;
         notices.set_nonblocking(true)?;
         let mut notices = UnixStream::from_std(notices)?;
-        let stream = spawn_with(&self.0, &[self.0.dir(claim).path().as_os_str()], OwnedFd::from(theirs).into())?;
+        let proxy = SessionProxy::open(self, claim)?;
+        let dir = self.0.dir(claim);
+        let stream = spawn_with(&self.0, &[dir.path().as_os_str()], &proxy.variables, OwnedFd::from(theirs).into())?;
         self.0.runtime.spawn(async move {
             // The process writes nothing, so the read ends when the process does.
             let is_revoked = tokio::select! {
@@ -59,6 +63,7 @@ impl Sessions {
             if is_revoked {
                 let _ = notices.write_u8(1).await;
             }
+            drop(proxy);
         });
         Ok(stream)
     }
@@ -237,11 +242,16 @@ pub(super) fn enter_for_check(supervisor: &Supervisor, claim: ClaimId) -> io::Re
 }
 
 fn spawn(supervisor: &Supervisor, arguments: &[&OsStr]) -> io::Result<UnixStream> {
-    spawn_with(supervisor, arguments, Stdio::null())
+    spawn_with(supervisor, arguments, &[], Stdio::null())
 }
 
 /// The process reads the notice of a revocation from `notices`.
-fn spawn_with(supervisor: &Supervisor, arguments: &[&OsStr], notices: Stdio) -> io::Result<UnixStream> {
+fn spawn_with(
+    supervisor: &Supervisor,
+    arguments: &[&OsStr],
+    variables: &[(&str, String)],
+    notices: Stdio,
+) -> io::Result<UnixStream> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
     let mut process = tokio::process::Command::new(&supervisor.config.shim)
@@ -249,6 +259,7 @@ fn spawn_with(supervisor: &Supervisor, arguments: &[&OsStr], notices: Stdio) -> 
         .arg("enter")
         .args(arguments)
         .env_clear()
+        .envs(variables.iter().cloned())
         .current_dir("/")
         .stdin(OwnedFd::from(theirs))
         .stdout(notices)

@@ -13,6 +13,7 @@ use nix::unistd::{fchown, pipe2};
 use rialto_data::api::ErrorCode;
 use rialto_data::api::session::{Exec, FRAME_BYTES_MAX, Failed, Frame};
 use rialto_node_base::sys::process::{Pidfd, reap};
+use rialto_node_task::control::PROXY_VARIABLES;
 use rialto_node_task::passwd;
 
 use super::frames::{Connection, Received};
@@ -81,10 +82,11 @@ fn program(entered: &Entered, exec: &Exec, spec: &oci::Spec) -> Result<Program, 
     let own =
         spec.process().as_ref().ok_or_else(|| invalid("the container's OCI configuration has no process".into()))?;
     let name_of = |line: &String| line.split('=').next().unwrap_or_default().to_owned();
-    let added: Vec<String> = exec.environment.iter().map(name_of).collect();
+    let given: Vec<String> = proxy_variables().into_iter().chain(exec.environment.iter().cloned()).collect();
+    let added: Vec<String> = given.iter().map(name_of).collect();
     let mut environment: Vec<String> =
         own.env().iter().flatten().filter(|line| !added.contains(&name_of(line))).cloned().collect();
-    environment.extend(exec.environment.iter().cloned());
+    environment.extend(given);
     if exec.terminal.is_some() && !environment.iter().any(|line| line.starts_with("TERM=")) {
         environment.push("TERM=xterm".into());
     }
@@ -113,6 +115,17 @@ fn program(entered: &Entered, exec: &Exec, spec: &oci::Spec) -> Result<Program, 
         terminal,
         has_reaper: false,
     })
+}
+
+/// The HTTP proxy, if the daemon has given one to this session. Programs differ in the case of the names that they read.
+fn proxy_variables() -> Vec<String> {
+    let mut variables = Vec::new();
+    for name in PROXY_VARIABLES {
+        if let Ok(value) = std::env::var(name) {
+            variables.extend([format!("{name}={value}"), format!("{}={value}", name.to_ascii_lowercase())]);
+        }
+    }
+    variables
 }
 
 /// This process's ends of the command's standard streams.

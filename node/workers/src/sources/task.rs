@@ -2,7 +2,8 @@
 //!
 //! It has the fixed specification of a backup's task, which only waits. The namespace's network rules
 //! therefore apply, it needs no permission for the image `host`, and the namespace's users cannot enter it. It stays
-//! between polls, so a poll writes nothing to the ledger.
+//! between polls, so a poll writes nothing to the ledger. The executor of its machine adds that machine's HTTP proxy to
+//! each session.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use crate::program::{self, Chunks};
 use crate::system_task::SystemTask;
 use crate::{Context, Scoped};
 
-const SERVICE: &str = "git";
+const SERVICE: &str = BackupTask::GIT_SERVICE;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The task's files are in memory, so this also bounds the repositories that it fetches at once.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;

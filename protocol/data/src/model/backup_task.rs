@@ -28,6 +28,9 @@ pub struct BackupTask {
 impl BackupTask {
     /// The name of the app's only service.
     pub const SERVICE: &str = "restic";
+    /// The name of that service if the task runs git.
+    #[doc(hidden)]
+    pub const GIT_SERVICE: &str = "git";
     /// The paths in the container of a snapshot, and of a repository that is a directory.
     pub const DATA: &str = "/data";
     pub const REPOSITORY: &str = "/repository";

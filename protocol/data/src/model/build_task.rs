@@ -11,6 +11,9 @@ use super::Container;
 
 /// The permission of a namespace to build images in the cluster.
 pub const PERMISSION: &str = "build";
+/// The entry of a machine's `allow` that gives its HTTP proxy to builds.
+#[doc(hidden)]
+pub const PROXY_ALLOWANCE: &str = "build-proxy";
 /// What a builder needs in its user namespace, in addition to the usual capabilities.
 pub const CAPABILITIES: [&str; 3] = ["SYS_ADMIN", "SETPCAP", "SETFCAP"];
 
