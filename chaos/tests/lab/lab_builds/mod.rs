@@ -1,6 +1,7 @@
 //! The cluster builds images with the real buildah. `forge` pushes to Gitea, `large` builds a large context, and
 //! `newer` builds with a recent buildah.
 
+mod builders;
 mod forge;
 mod large;
 mod newer;
