@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use rialto_client::Client;
 use rialto_protocol::api::{MachineLabels, MachineRow, ObjectKind};
+use rialto_protocol::model::constraint::{BUILDAH, NO_BUILDAH};
 use serde::Serialize;
 
 use super::in_use::Removal;
@@ -26,7 +27,7 @@ const ID_DIGITS: usize = 12;
 /// The shortest prefix of a machine's ID that selects it.
 const ID_DIGITS_MIN: usize = 6;
 
-const HEADER: [&str; 15] = [
+const HEADER: [&str; 16] = [
     "NAME",
     "ID",
     "STATE",
@@ -39,6 +40,7 @@ const HEADER: [&str; 15] = [
     "ALSO FREE",
     "AGE",
     "VERSION",
+    "BUILDAH",
     "CLOCK",
     "LABELS",
     "REASON",
@@ -61,7 +63,8 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
             let mut changes = MachineLabels::default();
             changes.labels.extend(rm.into_iter().map(|key| (key, None)));
             changes.labels.extend(labels.into_iter().map(|(key, value)| (key, Some(value))));
-            let labels = client.label_machine(&machine, &changes).await?.data.labels;
+            let mut labels = client.label_machine(&machine, &changes).await?.data.labels;
+            labels.remove(BUILDAH);
             out.data(&labels, || pairs(&labels).join("\n"))
         }
         Machine::Drain { machine, move_volumes, force, wait, timeout } => {
@@ -153,7 +156,7 @@ fn rows(machines: &[MachineRow], pools: &BTreeMap<String, String>) -> String {
     let has_sites = members.iter().any(|row| row.site() != members[0].site());
     table::table(
         &HEADER,
-        &["ID", "SITE", "POOL", "DISK FREE", "ALSO FREE", "CLOCK", "LABELS", "REASON"],
+        &["ID", "SITE", "POOL", "DISK FREE", "ALSO FREE", "BUILDAH", "CLOCK", "LABELS", "REASON"],
         &members.iter().map(|row| cells(row, id(row), has_sites, pools)).collect::<Vec<_>>(),
     )
 }
@@ -162,6 +165,9 @@ fn rows(machines: &[MachineRow], pools: &BTreeMap<String, String>) -> String {
 fn cells(row: &MachineRow, id: Option<String>, has_sites: bool, pools: &BTreeMap<String, String>) -> Vec<String> {
     let resources: Vec<String> =
         row.resources.iter().map(|one| format!("{} {} of {}", one.name, one.free, one.total)).collect();
+    let mut labels = row.labels.clone();
+    let buildah = labels.remove(BUILDAH).filter(|version| version != NO_BUILDAH);
+
     vec![
         row.name.clone(),
         id.unwrap_or_default(),
@@ -178,8 +184,9 @@ fn cells(row: &MachineRow, id: Option<String>, has_sites: bool, pools: &BTreeMap
         resources.join(", "),
         human::seconds(row.age_seconds),
         row.version.clone(),
+        buildah.unwrap_or_default(),
         row.clock_offset_ms.and_then(clock).unwrap_or_default(),
-        pairs(&row.labels).join(","),
+        pairs(&labels).join(","),
         row.reason.clone().unwrap_or_default(),
     ]
 }

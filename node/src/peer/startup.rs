@@ -267,6 +267,7 @@ impl Components<'_> {
             services::overflow::start(cx, network, config.overflow_range).await;
         }
         let _ = services::place::start(cx, config, place, mesh, self.network.as_ref()).await;
+        self.describe.refresh_builder().await;
         cx.handle.tell(Request::Describe(self.describe.now())).await;
         host_monitor::report_free_space(cx);
 

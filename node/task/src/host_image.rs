@@ -4,6 +4,14 @@ use std::path::{Path, PathBuf};
 
 /// The host directories with programs and libraries. Missing ones are skipped.
 pub const PROGRAMS: [&str; 9] = ["usr", "bin", "sbin", "lib", "lib32", "lib64", "libx32", "libexec", "opt"];
+/// The directories in which those tasks look for a program.
+const PATH: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+
+/// Finds a program as those tasks do.
+pub fn find_program(name: &str) -> Option<PathBuf> {
+    let is_visible = |path: &PathBuf| path.canonicalize().is_ok_and(|real| is_shown(&real));
+    PATH.into_iter().map(|directory| Path::new(directory).join(name)).find(is_visible)
+}
 
 /// Whether a canonical path is inside one of the program directories.
 pub fn is_shown(real: &Path) -> bool {

@@ -21,7 +21,7 @@ use super::error::Error;
 use super::process::{BoxFuture, Event, Process, Runner};
 
 /// The search path of tasks, and of children if this process has none.
-pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The size of one read, and the number of them that wait in a queue.
 const READ_BYTES: usize = 64 << 10;
 const QUEUED_MAX: usize = 8;

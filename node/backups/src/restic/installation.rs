@@ -1,13 +1,10 @@
 //! Checks that the tasks of this machine find a usable restic.
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rialto_node_task::host_image::is_shown;
+use rialto_node_task::host_image::find_program;
 use tokio::process::Command;
 use tokio::time::timeout;
-
-use super::host::PATH;
 
 /// The oldest version that has all flags in use.
 const OLDEST: (u32, u32) = (0, 14);
@@ -20,24 +17,22 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Says what is missing, and how to install it.
 pub async fn check_installation() -> Result<String, String> {
     let missing = "backups need restic in /usr/bin or /usr/local/bin; run `apt install restic`";
-    let restic = find("restic").ok_or(missing)?;
+    let restic = find_program("restic").ok_or(missing)?;
     let mut command = Command::new(&restic);
     let output = timeout(VERSION_TIMEOUT, command.arg("version").env_clear().kill_on_drop(true).output()).await;
     let text = output.ok().and_then(Result::ok).map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     let restic = restic.display();
     match text.as_deref().and_then(version) {
         Some((major, minor)) if (major, minor) >= OLDEST => {
-            let ssh = if find("ssh").is_some() { "" } else { "; SFTP targets also need `apt install openssh-client`" };
+            let ssh = if find_program("ssh").is_some() {
+                ""
+            } else {
+                "; SFTP targets also need `apt install openssh-client`"
+            };
             Ok(format!("{restic} is version {major}.{minor}{ssh}"))
         }
         _ => Err(format!("{restic} does not run, or is older than {}.{}; install a newer one", OLDEST.0, OLDEST.1)),
     }
-}
-
-/// Finds a program as a task of the image `host` does.
-fn find(program: &str) -> Option<PathBuf> {
-    let is_visible = |path: &PathBuf| path.canonicalize().is_ok_and(|real| is_shown(&real));
-    PATH.split(':').map(|directory| Path::new(directory).join(program)).find(is_visible)
 }
 
 /// Parses `restic 0.14.0 compiled with ...`.

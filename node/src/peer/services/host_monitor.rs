@@ -14,12 +14,13 @@ use rialto_node_images::{Images, platform};
 use rialto_node_mesh::Mesh;
 use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
 use rialto_protocol::event::{Description, Request};
-use rialto_protocol::model::constraint::ARCHITECTURE;
+use rialto_protocol::model::constraint::{ARCHITECTURE, BUILDAH};
 use rialto_protocol::model::hardware::Host;
 use rialto_protocol::model::{Executor, Range, Resources};
 use rialto_protocol::{Event, Input};
 use tokio::time::MissedTickBehavior;
 
+use super::builder_version::BuilderVersion;
 use super::flaps::Flaps;
 use crate::config::Config;
 use crate::machine::{self, Load};
@@ -39,6 +40,7 @@ pub struct Describe {
     executor: Executor,
     /// The range that task addresses come from.
     network: Option<Range>,
+    builder: BuilderVersion,
 }
 
 impl Describe {
@@ -49,7 +51,14 @@ impl Describe {
             Executor::None(_) => Resources::of(0, 0),
             Executor::Container | Executor::Null => machine::capacity(config),
         };
-        Self { config: config.clone(), listen, capacity, executor, network }
+        Self { config: config.clone(), listen, capacity, executor, network, builder: BuilderVersion::default() }
+    }
+
+    /// Notices a new or changed buildah, if this machine runs containers.
+    pub async fn refresh_builder(&self) {
+        if matches!(self.executor, Executor::Container) {
+            self.builder.refresh().await;
+        }
     }
 
     /// Identifies the host, so that the brain can tell it from a clone.
@@ -61,6 +70,7 @@ impl Describe {
     pub fn now(&self) -> Description {
         let mut labels = self.config.labels.clone();
         labels.entry(ARCHITECTURE.into()).or_insert_with(|| platform::architecture().into());
+        labels.extend(self.builder.label().map(|version| (BUILDAH.to_string(), version)));
         Description {
             name: self.config.name.clone(),
             addresses: machine::addresses(&self.config, self.listen),
@@ -116,6 +126,7 @@ async fn measure(cx: &Context, monitor: &Monitor, reported: &mut Description) ->
         if identified.replace(host.clone()).as_ref() != Some(&host) {
             cx.handle.tell(Request::Identify(host)).await;
         }
+        describe.refresh_builder().await;
         let description = describe.now();
         if description != *reported {
             tracing::info!(addresses = ?description.addresses, "machine description changed");

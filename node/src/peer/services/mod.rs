@@ -1,6 +1,7 @@
 //! The workers that run for as long as the peer does. Each has a row in [`rialto_node_runner::Name`].
 //!
 //! - `host_monitor` reports the machine's description and load to the brain, and `hardware` identifies the host.
+//! - `builder_version` finds the version of buildah for that description.
 //! - `trials` runs test containers, and reports what this machine lacks.
 //! - `usage_monitor` reports the CPU and memory use of tasks, and `disk_monitor` the use under disk limits.
 //! - `traffic` reports the proxy's requests for the services that sleep, autoscale or limit their errors.
@@ -33,6 +34,7 @@
 //! - `rights` stores the rights under hard limits in the lock group, and `permits` the permits of disruption budgets.
 
 pub mod addresses;
+mod builder_version;
 pub mod cache_eviction;
 pub mod certificates;
 pub mod copies;

@@ -22,6 +22,12 @@ const ENGINE_LABELS: &str = "engine.labels.";
 const NAME: &str = "node.hostname";
 /// The label in which the daemon publishes the machine's CPU architecture.
 pub const ARCHITECTURE: &str = "node.platform.arch";
+/// The label in which the daemon publishes the version of the machine's buildah. Older peers do not set it.
+#[doc(hidden)]
+pub const BUILDAH: &str = "node.platform.buildah";
+/// The value of that label on a machine without buildah.
+#[doc(hidden)]
+pub const NO_BUILDAH: &str = "none";
 const OS: &str = "node.platform.os";
 /// The label that gives a machine one of Swarm's roles. A machine without it has both.
 #[doc(hidden)]

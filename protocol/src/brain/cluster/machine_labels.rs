@@ -10,7 +10,7 @@ use crate::effect::{Reply, RequestError};
 use crate::model::Machine;
 use crate::model::limits::MACHINE_LABELS_MAX;
 
-/// The prefix of the labels that the peer derives from its hardware.
+/// The prefix of the labels that the peer derives from its hardware and its programs.
 const BUILT_IN: &str = "node.platform.";
 
 /// Sets the labels that have a value and removes the others. Either all changes apply or none does.
@@ -35,7 +35,7 @@ fn with_changes(mut machine: Machine, changes: BTreeMap<String, Option<String>>)
     let count_before = machine.labels.len();
     for (key, value) in changes {
         if key.starts_with(BUILT_IN) {
-            return Err(format!("the label {key} describes the hardware and cannot be changed"));
+            return Err(format!("the label {key} is set by the peer and cannot be changed"));
         }
         match (value, machine.label_overrides.contains_key(&key)) {
             (Some(value), _) => set(&mut machine, key, value),
