@@ -1,6 +1,8 @@
 //! Finds the images that a Dockerfile needs, and replaces their names. The peer fetches them, so the builder needs no
 //! registry login. All other syntax is left to the builder.
 
+mod syntax;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::BuildRequest;
@@ -19,12 +21,16 @@ struct Instruction {
     text: String,
     /// The keyword in upper case, and the other words.
     words: Vec<String>,
+    /// The numbers of the earlier stages that it names.
+    stages: Vec<usize>,
     /// The images that it names, as written and with their variables filled in.
     images: Vec<(String, String)>,
 }
 
 /// A Dockerfile whose stages are resolved.
 pub struct Dockerfile {
+    /// The number of the stage that is built.
+    target: usize,
     instructions: Vec<Instruction>,
     needed: BTreeSet<String>,
 }
@@ -59,7 +65,10 @@ impl Dockerfile {
                 let name = expand(&written, &global, 0);
                 let numbered = name.parse().ok().filter(|number| !is_from && *number < stages.len());
                 match position(&stages, &name).or(numbered) {
-                    Some(earlier) => stage.stages.push(earlier),
+                    Some(earlier) => {
+                        stage.stages.push(earlier);
+                        instruction.stages.push(earlier);
+                    }
                     None if name == "scratch" || request.contexts.contains(&name) => {}
                     None if name.is_empty() => return Err(format!("the name of the image {written} is empty")),
                     None => {
@@ -83,7 +92,7 @@ impl Dockerfile {
             needed.extend(stages[number].images.iter().cloned());
             left.extend(&stages[number].stages);
         }
-        Ok(Self { instructions, needed })
+        Ok(Self { target, instructions, needed })
     }
 
     /// The images that the target needs.
@@ -275,7 +284,7 @@ fn split(text: &str) -> Vec<Instruction> {
         }
         next.words = std::mem::take(&mut joined).split_whitespace().map(String::from).collect();
         next.words[0].make_ascii_uppercase();
-        for end in next.words.iter().filter_map(|word| delimiter(word)) {
+        for end in delimiters(&next.words) {
             // Without its end, it is only text that looks like a here-document.
             let Some(last) = lines.clone().position(|line| line.trim_start_matches('\t') == end) else { break };
             lines.by_ref().take(last + 1).for_each(|line| next.text.extend([line, "\n"]));
@@ -283,6 +292,15 @@ fn split(text: &str) -> Vec<Instruction> {
         all.push(std::mem::take(&mut next));
     }
     all
+}
+
+/// The lines that end the here-documents of an instruction. A space may follow `<<`.
+fn delimiters(words: &[String]) -> Vec<&str> {
+    let ends = words.iter().enumerate().filter_map(|(at, word)| match word.as_str() {
+        "<<" | "<<-" => words.get(at + 1).map(|end| end.trim_matches(['"', '\''])),
+        word => delimiter(word),
+    });
+    ends.collect()
 }
 
 /// The line that ends the here-document that a word begins.

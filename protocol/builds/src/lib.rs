@@ -4,6 +4,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
+//! | [`buildah`] | The versions of the builder, and the features of Dockerfiles that each has |
 //! | [`services`] | Which services are built, and the names of their images |
 //! | `request` | A build as a client asks for it, and the digest of its inputs |
 //! | `ignore` | The rules of `.dockerignore` |
@@ -14,6 +15,7 @@
 //!
 //! - An image that the cluster builds is named after its inputs, so unchanged inputs build nothing.
 
+pub mod buildah;
 mod dockerfile;
 mod ignore;
 pub mod placement;

@@ -1,15 +1,16 @@
 //! Chooses the architecture of a build, and defines its task.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::constraint::{ARCHITECTURE, Constraint, oci_architecture, unmet};
+use rialto_protocol::model::constraint::{ARCHITECTURE, BUILDAH, Constraint, VALUES_MAX, oci_architecture, unmet};
 use rialto_protocol::model::resources::{CPU_MILLIS, MEMORY_BYTES};
 use rialto_protocol::model::{AppSpec, Executor, Machine, OnLost, Resources, Restart, ServiceSpec};
 use rialto_protocol::view::View;
 
 use crate::BuildRequest;
+use crate::buildah::Version;
 
 /// The name of the only service of a build's app.
 pub const SERVICE: &str = "build";
@@ -65,6 +66,16 @@ pub fn storing_peer(view: View<'_>, me: PeerId, architecture: &str) -> Option<Pe
     able.map(|(peer, ..)| peer).min_by_key(|peer| *peer != me)
 }
 
+/// How well a machine's builder suits a build, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fit {
+    Missing,
+    Older(Version),
+    /// An older peer reports no version.
+    Unknown,
+    Sufficient,
+}
+
 /// The attempts to find a machine for one build.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -73,11 +84,40 @@ pub struct Search {
     pub failed: Vec<String>,
     /// Whether the preferred machine has not taken the task, so that all machines bid.
     pub is_open: bool,
+    /// The oldest buildah that meets all needs of the Dockerfile. It is `None` if the build brings its own builder.
+    pub oldest: Option<Version>,
 }
 
 impl Search {
+    /// A label may be out of date, so it only ranks the machines. The build's task checks its builder.
+    fn fit(&self, machine: &Machine) -> Fit {
+        self.fit_of_label(machine.labels.get(BUILDAH).map(String::as_str))
+    }
+
+    fn fit_of_label(&self, label: Option<&str>) -> Fit {
+        let Some(oldest) = self.oldest else { return Fit::Sufficient };
+        match label.map(Version::parse) {
+            // If any version will do, a build stays with its cache during an upgrade.
+            None if oldest == Version::default() => Fit::Sufficient,
+            None => Fit::Unknown,
+            Some(None) => Fit::Missing,
+            Some(Some(version)) if version < oldest => Fit::Older(version),
+            Some(Some(_)) => Fit::Sufficient,
+        }
+    }
+
+    /// Whether a machine other than `tried` remains whose builder may meet all needs.
+    pub fn has_alternative(&self, view: View<'_>, architecture: &str, tried: &str) -> bool {
+        self.oldest.is_some()
+            && view.open_machines().any(|(peer, machine, _)| {
+                let is_untried = machine.name != tried && !self.failed.contains(&machine.name);
+                let can_build = architecture_of(machine) == Some(architecture) && lack(view, &peer).is_none();
+                is_untried && can_build && self.fit(machine) >= Fit::Unknown
+            })
+    }
+
     /// The constraints of the next attempt. They prefer the same machine for each build of an image, because that one
-    /// has its cache. Failed machines are tried again only if there is no other.
+    /// has its cache. Only the most suitable builders count. Failed machines are tried again only if there is no other.
     pub fn constraints(&self, view: View<'_>, repository: &str, architecture: &str) -> Vec<Constraint> {
         let mut all =
             vec![Constraint { label: Some(ARCHITECTURE.into()), equal: true, values: vec![architecture.into()] }];
@@ -87,6 +127,16 @@ impl Search {
         if !machines.is_empty() && !self.failed.is_empty() {
             all.push(Constraint { label: None, equal: false, values: self.failed.clone() });
         }
+
+        let best = machines.iter().map(|(_, machine, _)| self.fit(machine)).max();
+        let worse = machines.iter().filter(|(_, machine, _)| Some(self.fit(machine)) < best);
+        let labels: BTreeSet<&String> = worse.filter_map(|(_, machine, _)| machine.labels.get(BUILDAH)).collect();
+        if !labels.is_empty() {
+            let values = labels.into_iter().take(VALUES_MAX).cloned().collect();
+            all.push(Constraint { label: Some(BUILDAH.into()), equal: false, values });
+        }
+        machines.retain(|(_, machine, _)| Some(self.fit(machine)) == best);
+
         machines.retain(|(_, machine, used)| {
             let fits = |(name, amount)| used.get(name) + amount <= machine.capacity.get(name);
             !self.is_open && [(CPU_MILLIS, RESERVED_CPU_MILLIS), (MEMORY_BYTES, RESERVED_BYTES)].into_iter().all(fits)
@@ -126,4 +176,22 @@ pub fn task(request: &BuildRequest, command: Vec<String>, constraints: Vec<Const
     cache.key = format!("build {}", blake3::hash(request.repository.as_bytes()).to_hex());
     container.set_options(options);
     AppSpec { services: [(SERVICE.into(), service)].into(), single_run: true }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_without_a_report_ranks_between_the_old_builders_and_the_sufficient_ones() {
+        let fits = |oldest| {
+            let search = Search { oldest, ..Search::default() };
+            [Some("none"), Some("1.28.2"), Some("1.33.7"), None, Some("1.39.3")].map(|label| search.fit_of_label(label))
+        };
+        assert!(fits(Version::parse("1.39")).is_sorted_by(|worse, better| worse < better));
+
+        let [missing, others @ ..] = fits(Some(Version::default()));
+        assert_eq!((missing, others), (Fit::Missing, [Fit::Sufficient; 4]));
+        assert_eq!(fits(None), [Fit::Sufficient; 5]);
+    }
 }

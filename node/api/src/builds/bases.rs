@@ -30,6 +30,10 @@ pub struct Base {
 }
 
 impl Base {
+    pub async fn volumes(&self, api: &Shared) -> Result<Vec<String>, Problem> {
+        archive::volumes(api, &self.pinned).await
+    }
+
     pub async fn archive(&self, api: &Shared) -> Result<Chunks, Problem> {
         let response = archive::save(api.clone(), Segment(self.pinned.clone()), Options(NoOptions {})).await?;
         let failed = |error| Problem::new(ErrorCode::Conflict, format!("cannot read a base image: {error}"));

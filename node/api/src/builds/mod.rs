@@ -1,9 +1,10 @@
 //! Builds an image in a task of the caller's namespace, and stores it.
 //!
 //! `bases` fetches the images that a Dockerfile names. `session` serves clients, and passes a build for another
-//! architecture to a peer that can store it.
+//! architecture to a peer that can store it. `fitness` words what a builder lacks.
 
 mod bases;
+mod fitness;
 pub mod session;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use axum::body::Body;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
+use rialto_builds::buildah::{Need, Version};
 use rialto_builds::placement::{self, Search};
 use rialto_builds::services::built_name;
 use rialto_builds::{BuildRequest, Dockerfile};
@@ -38,6 +40,9 @@ const FAILURES_MAX: usize = 5;
 /// How long a build waits for the machine that has its cache, and then for any machine.
 const PREFERRED_WAIT: Duration = Duration::from_secs(10);
 const OPEN_WAIT: Duration = Duration::from_secs(600);
+/// A builder that is too old for a valid here-document is refused earlier, unless a base image's `ONBUILD` has it.
+const HERE_DOCUMENT_HINT: &str = "a here-document needs a current builder, a space before `<<`, and a last line that \
+                                  has only its delimiter";
 
 /// The client or the source that has asked for a build.
 pub trait Requester: Send + Sync {
@@ -114,8 +119,11 @@ fn explained(end: &str, dockerfile: &str) -> Option<Problem> {
     let last = end.trim().lines().last()?.trim_start_matches("Error: ");
     // A dump of the step follows this error.
     if end.contains(", Original:") && dockerfile.contains("<<") {
-        let problem = Problem::invalid("the builder has found an unknown instruction");
-        return Some(problem.hint("if it is in a here-document, name a newer buildah in build.x-rialto.builder"));
+        return Some(Problem::invalid("the builder has found an unknown instruction").hint(HERE_DOCUMENT_HINT));
+    }
+    // The builder has taken `COPY <<EOF` as the name of a file.
+    if last.contains("/<<") && last.contains("no such file") {
+        return Some(Problem::invalid(last).hint(HERE_DOCUMENT_HINT));
     }
     if end.contains("exited on killed") || last.ends_with("exit status 137") {
         return Some(
@@ -147,11 +155,16 @@ struct Job<'a> {
 impl Job<'_> {
     /// Tries machines until one has built the image, or the build itself has failed.
     async fn run(&self) -> Result<(), Problem> {
+        let needs = timeout_at(self.deadline, self.needs()).await.map_err(|_| late(self.request))??;
         let mut search = Search::default();
+        if self.request.settings.builder.is_none() {
+            search.oldest = Some(needs.iter().filter_map(Need::oldest).max().unwrap_or_default());
+        }
+
         loop {
             let started = timeout_at(self.deadline, self.start(&mut search)).await.map_err(|_| late(self.request))?;
             let (machine, reason) = match started? {
-                Ok(builder) => match self.attempt(builder).await? {
+                Ok(builder) => match self.attempt(builder, &needs, &search).await? {
                     None => return Ok(()),
                     Some(lost) => lost,
                 },
@@ -164,6 +177,44 @@ impl Job<'_> {
             say(self.requester, format!("{message}; trying again")).await;
             search.failed.push(machine);
         }
+    }
+
+    /// What the Dockerfile needs from its builder.
+    async fn needs(&self) -> Result<Vec<Need>, Problem> {
+        let mut volumes = BTreeMap::new();
+        for (name, base) in &self.bases {
+            volumes.insert(name.clone(), base.volumes(self.api).await?);
+        }
+        Ok(self.dockerfile.needs(&volumes))
+    }
+
+    /// Fails or warns if the builder lacks something. The code is `unreachable` if another machine should try.
+    async fn check(&self, found: fitness::Found<'_>, needs: &[Need], search: &Search) -> Result<(), Problem> {
+        // A builder that does not say its version is trusted with nothing.
+        let version = Version::parse(found.version).unwrap_or_default();
+        let unmet = Vec::from_iter(needs.iter().filter(|need| !need.is_met_by(version)));
+        if unmet.is_empty() {
+            return Ok(());
+        }
+
+        let may_retry =
+            search.failed.len() + 1 < FAILURES_MAX && !search.failed.iter().any(|name| name == found.machine);
+        if may_retry && search.oldest.is_some_and(|oldest| version < oldest) {
+            let asked = search.clone();
+            let architecture = self.architecture.clone();
+            let tried = found.machine.to_string();
+            if self.api.read(move |view| asked.has_alternative(view, &architecture, &tried)).await? {
+                return Err(Problem::new(ErrorCode::Unreachable, found.problem(&unmet).body().message.clone()));
+            }
+        }
+
+        let required = Vec::from_iter(unmet.iter().copied().filter(|need| !need.is_optional()));
+        if !required.is_empty() {
+            return Err(found.problem(&required));
+        }
+        let warning = format!("warning: {}", sentence(&found.problem(&unmet)));
+        say(self.requester, warning).await;
+        Ok(())
     }
 
     /// The inner error has the machine on which the task has failed to start, and the reason.
@@ -194,11 +245,16 @@ impl Job<'_> {
     }
 
     /// Returns the machine and the reason if another machine may succeed.
-    async fn attempt(&self, builder: Builder) -> Result<Option<(String, String)>, Problem> {
+    async fn attempt(
+        &self,
+        builder: Builder,
+        needs: &[Need],
+        search: &Search,
+    ) -> Result<Option<(String, String)>, Problem> {
         let app = builder.app();
         self.requester.started(app.into()).await;
         say(self.requester, format!("building {} on {} as {app}", self.image, builder.machine)).await;
-        let result = timeout_at(self.deadline, self.build_with(&builder)).await;
+        let result = timeout_at(self.deadline, self.build_with(&builder, needs, search)).await;
         let Err(mut problem) = result.unwrap_or_else(|_| Err(late(self.request))) else { return Ok(None) };
         builder.note(&format!("the build has failed: {}", sentence(&problem))).await;
         let Some(row) = builder.state().await? else { return Err(Problem::invalid(format!("{app} was removed"))) };
@@ -213,8 +269,12 @@ impl Job<'_> {
         Err(problem.hint(hint.unwrap_or_else(|| format!("see `{} logs {app}`", cli_for(self.api.namespace())))))
     }
 
-    async fn build_with(&self, builder: &Builder) -> Result<(), Problem> {
+    async fn build_with(&self, builder: &Builder, needs: &[Need], search: &Search) -> Result<(), Problem> {
         let (cache, mut held) = builder.hold(self.request).await?;
+        let version = cache.builder_version().to_string();
+        let image = self.request.settings.builder.as_deref();
+        self.check(fitness::Found { machine: &builder.machine, image, version: &version }, needs, search).await?;
+
         let steps = async {
             for base in self.bases.values() {
                 if held.insert(base.tag.clone()) {

@@ -58,6 +58,24 @@ pub async fn save(api: Shared, Segment(name): Segment, _: Options<NoOptions>) ->
     Ok((headers, Body::from_stream(archive)).into_response())
 }
 
+/// The paths that the image in the archive of this name declares as volumes.
+pub(crate) async fn volumes(api: &Shared, name: &str) -> Result<Vec<String>, Problem> {
+    let build = find(api, name.into()).await?;
+    let holders = build.holders.iter().copied().filter(|peer| *peer != api.me).take(HOLDERS_MAX).collect();
+    let source = Source { api: api.clone(), holders };
+
+    let reading = async {
+        let manifest: Value = serde_json::from_slice(&source.manifest(&build.digest).await?)?;
+        let digest = manifest["config"]["digest"].as_str().unwrap_or_default();
+        Ok::<Value, io::Error>(serde_json::from_slice(&source.document(digest).await?)?)
+    };
+    let unavailable =
+        |error: io::Error| Problem::new(ErrorCode::Unreachable, format!("cannot read the image {name}: {error}"));
+    let config = reading.await.map_err(unavailable)?;
+
+    Ok(config["config"]["Volumes"].as_object().map(|paths| paths.keys().cloned().collect()).unwrap_or_default())
+}
+
 /// Returns the build that a name stands for, if a reachable machine has it.
 async fn find(api: &Shared, name: String) -> Result<ImageBuild, Problem> {
     let whole = api.images.whole_name(&name);

@@ -29,7 +29,8 @@ case $step in
     fi
     [ -e $private/built ]
     ;;
-  # Holds the cache and reports on the disk. It measures the cache whenever the free space has fallen by $1 KiB.
+  # Holds the cache, and reports the builder's version and then the disk. It measures the cache whenever the free space
+  # has fallen by $1 KiB.
   hold)
     command -v buildah >/dev/null || { echo "buildah is not installed" >&2 && exit 1; }
     exec 9>/cache/lock
@@ -51,6 +52,14 @@ case $step in
     chmod +x $work/helpers/netavark
     printf '%s\n' '[network]' 'network_backend = "netavark"' "network_config_dir = \"$work/networks\"" \
       '[engine]' "helper_binaries_dir = [\"$work/helpers\"]" >"$CONTAINERS_CONF"
+    # Another version may have cached wrong layers, such as those that lack the writes to a volume.
+    version=$(buildah --version)
+    if [ "$version" != "$(cat $kept/version 2>/dev/null)" ]; then
+      rm -rf $kept/store $kept/bases/*
+      echo "$version" >$kept/version
+    fi
+    version=${version#* version }
+    echo "version ${version%% *}"
     cd $kept/bases
     echo ready ./*
     level=$(free_kib)

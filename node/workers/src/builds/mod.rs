@@ -101,9 +101,13 @@ impl Builder {
     pub async fn hold(&self, request: &BuildRequest) -> Result<(Cache, BTreeSet<String>), Problem> {
         let kib_max = request.settings.disk_bytes / 1024;
         let reports = self.step(&["hold", &(kib_max / MEASUREMENTS).to_string()], stream::pending().boxed());
-        let mut cache = Cache { reports, unread: Vec::new(), kib_max };
+        let mut cache = Cache { reports, unread: Vec::new(), kib_max, version: String::new() };
         loop {
-            if let Some(tags) = cache.report().await?.strip_prefix("ready ") {
+            let report = cache.report().await?;
+            if let Some(version) = report.strip_prefix("version ") {
+                cache.version = version.chars().filter(char::is_ascii_graphic).collect();
+            }
+            if let Some(tags) = report.strip_prefix("ready ") {
                 return Ok((cache, tags.split(' ').map(|path| path.trim_start_matches("./").into()).collect()));
             }
         }
@@ -167,9 +171,15 @@ pub struct Cache {
     reports: Chunks,
     unread: Vec<u8>,
     kib_max: u64,
+    version: String,
 }
 
 impl Cache {
+    /// The version of the buildah that uses it, such as `1.28.2`.
+    pub fn builder_version(&self) -> &str {
+        &self.version
+    }
+
     /// Without reports the task is useless, so every error has the code `unreachable`.
     async fn report(&mut self) -> Result<String, Problem> {
         let lost = |text: &str| Problem::new(ErrorCode::Unreachable, text);
