@@ -23,7 +23,7 @@ pub struct Builder {
     /// Where it comes from, for the messages of a test.
     pub name: &'static str,
     /// Its directory, unless it is the host's package.
-    prefix: Option<PathBuf>,
+    pub prefix: Option<PathBuf>,
 }
 
 impl Builder {
@@ -44,7 +44,7 @@ pub fn of_host() -> Builder {
 
 /// Reports a skip if it is missing.
 pub fn of_conda_forge() -> Option<Builder> {
-    unpacked("conda-forge's buildah", "buildah", "scripts/setup needs micromamba")
+    unpacked("conda-forge's buildah", "buildah-conda-forge", "scripts/setup needs micromamba")
 }
 
 /// All three, the oldest first. Reports a skip if one is missing. Only `make verify` fetches Debian 13's, so the

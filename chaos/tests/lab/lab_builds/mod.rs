@@ -1,10 +1,12 @@
-//! The cluster builds images with the real buildah. `forge` pushes to Gitea, `large` builds a large context, and
+//! The cluster builds images with the real buildah. `builders` has three versions of it, and `versions` tests the
+//! choice among them. `forge` pushes to Gitea, `large` builds a large context, and
 //! `newer` builds with a recent buildah.
 
 mod builders;
 mod forge;
 mod large;
 mod newer;
+mod versions;
 
 use std::fs;
 use std::path::PathBuf;

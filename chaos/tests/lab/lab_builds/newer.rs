@@ -6,14 +6,17 @@ use std::process::Command;
 
 use rialto_chaos::netns::{Lab, run};
 
-use super::{BUSYBOX, Project, sh};
+use super::{BUSYBOX, Project, builders, sh};
 use crate::{cluster_of, registry};
 
 /// Copies a program to `/bin` of a root directory, and its libraries to `/lib`.
 fn install(program: &Path, root: &Path) {
     fs::copy(program, root.join("bin").join(program.file_name().unwrap())).unwrap();
 
-    let listing = String::from_utf8(Command::new("ldd").arg(program).output().unwrap().stdout).unwrap();
+    // The program is not in the directory for which it was installed.
+    let libraries = program.ancestors().nth(2).unwrap().join("lib");
+    let listing = Command::new("ldd").arg(program).env("LD_LIBRARY_PATH", libraries).output().unwrap().stdout;
+    let listing = String::from_utf8(listing).unwrap();
     for line in listing.lines().map(str::trim) {
         let Some(source) = line.split_whitespace().find(|word| word.starts_with('/')) else { continue };
         // The program names the loader by its path, and the libraries by their names.
@@ -48,10 +51,8 @@ fn builder_image(lab: &Lab, buildah: &Path) -> PathBuf {
 
 #[test]
 fn a_recent_buildah_builds_a_here_document() {
-    let buildah = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("buildah").join("bin/buildah");
-    if !buildah.exists() {
-        return rialto_test_support::skip("a recent buildah is missing; scripts/setup needs micromamba");
-    }
+    let Some(builder) = builders::of_conda_forge() else { return };
+    let buildah = builder.prefix.unwrap().join("bin/buildah");
     if !rialto_test_support::require_program("umoci") {
         return;
     }
