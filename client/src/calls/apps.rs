@@ -17,6 +17,19 @@ use super::{Query, Wait, escaped};
 use crate::transport::Call;
 use crate::{Client, Error, Lines};
 
+/// The time that a peer may take to look up one image, and the number of images that it looks up at once.
+const LOOKUP_MAX: Duration = Duration::from_secs(30);
+const CONCURRENT_LOOKUPS: usize = 16;
+
+/// The time that a peer may take to look up the images of a spec, beyond the usual timeout.
+fn lookup_time(spec: &AppSpec) -> Duration {
+    let images = spec.services.values().filter(|service| service.image != "host" && service.image_digest.is_none());
+    let batches = images.count().div_ceil(CONCURRENT_LOOKUPS) as u32;
+
+    // Short names are looked up before the others.
+    LOOKUP_MAX * 2 * batches
+}
+
 impl Client {
     /// Lists an app's revisions (`GET /v1/apps/{app}/history`).
     ///
@@ -107,7 +120,8 @@ impl Client {
         change: ChangeId,
     ) -> Result<Envelope<Changed>, Error> {
         let body = DeployBody { change: change.hex(), spec, resolve, asked: false };
-        self.call_json(Call::with(Method::PUT, format!("/v1/apps/{}", escaped(app)), &body)).await
+        let call = Call::with(Method::PUT, format!("/v1/apps/{}", escaped(app)), &body);
+        self.call_json(call.waiting(lookup_time(&body.spec))).await
     }
 
     /// Like [`Client::deploy`], but uses the digests from [`Client::image_digests`] without querying a registry.
@@ -142,7 +156,8 @@ impl Client {
     /// `resolve` resolves image tags again, even those that the app already uses.
     pub async fn image_digests(&self, app: &str, spec: AppSpec, resolve: bool) -> Result<Envelope<Resolved>, Error> {
         let path = format!("/v1/apps/{}/images", escaped(app));
-        self.call_json(Call::with(Method::POST, path, &ImagesBody { spec, resolve })).await
+        let lookups = lookup_time(&spec);
+        self.call_json(Call::with(Method::POST, path, &ImagesBody { spec, resolve }).waiting(lookups)).await
     }
 
     /// Fails if a deploy of the resolved `spec` would be rejected because a registry does not have one of its images
@@ -229,12 +244,13 @@ impl Client {
     /// Starts a one-off run and streams its output until it ends (`POST /v1/runs?follow=true`).
     pub async fn run(&self, body: &RunBody) -> Result<Lines<LogLine>, Error> {
         // The response starts once the run is stored on as many peers as are available.
-        self.follow(Call { reuses_connections: true, ..Call::with(Method::POST, "/v1/runs?follow=true", body) }).await
+        let call = Call::with(Method::POST, "/v1/runs?follow=true", body).waiting(lookup_time(&body.spec));
+        self.follow(Call { reuses_connections: true, ..call }).await
     }
 
     /// Starts a one-off run and returns once it is accepted (`POST /v1/runs`).
     pub async fn start(&self, body: &RunBody) -> Result<Envelope<Changed>, Error> {
-        self.call_json(Call::with(Method::POST, "/v1/runs", body)).await
+        self.call_json(Call::with(Method::POST, "/v1/runs", body).waiting(lookup_time(&body.spec))).await
     }
 }
 

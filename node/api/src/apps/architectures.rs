@@ -9,9 +9,12 @@ use rialto_protocol::model::placement::{ENTRIES_MAX, is_architecture};
 use rialto_protocol::model::{AppSpec, PullPolicy, ServiceSpec};
 use tokio::time::{Instant, timeout_at};
 
-use super::resolve::{CONCURRENT_LOOKUPS_MAX, REGISTRY_TIMEOUT};
+use super::resolve::CONCURRENT_LOOKUPS_MAX;
 use crate::Shared;
 use crate::http::error::Problem;
+
+/// The timeout of all queries together. It is short because the deploy waits for them, and continues without them.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An image name and its digest, if that is known.
 type Pinned = (String, Option<String>);

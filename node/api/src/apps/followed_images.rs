@@ -15,7 +15,8 @@ use crate::{Api, Problem, Shared};
 pub async fn look_up(api: Arc<Api>, namespace: &str, app: &str, spec: AppSpec) -> Result<Lookup, Problem> {
     let api = Shared::of_daemon(api, namespace, AUTHOR).with_own_images()?;
     let mut lookups = Lookups::new();
-    let (spec, _) = api.resolved(app, spec, true, &mut lookups).await?;
+    // One tag that cannot be resolved must not hold the others back. The follower reports its error.
+    let (spec, _) = api.resolved_where_possible(app, spec, true, &mut lookups).await?;
     let errors =
         lookups.into_iter().filter_map(|(name, result)| Some(format!("cannot resolve {name}: {}", result.err()?)));
     Ok((spec, errors.collect()))

@@ -16,7 +16,7 @@ use super::resolve::Lookups;
 use crate::Shared;
 use crate::http::error::Problem;
 
-/// The timeout of the check. It is short because the client may already have waited for a slow registry.
+/// The timeout of each lookup. It is short because the client may already have waited for a slow registry.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Shared {

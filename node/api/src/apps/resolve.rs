@@ -1,5 +1,9 @@
 //! Resolves image names to digests before a deploy. Names that the cluster cannot resolve are looked up in their
 //! registries.
+//!
+//! # Invariants
+//!
+//! - If a user has asked for a tag's newest image and the lookup fails, no older image takes its place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,11 +12,12 @@ use axum::Json;
 use futures::StreamExt;
 use rialto_node_images::LookupError;
 use rialto_operations::followed_images::keep_from_refused;
-use rialto_protocol::api::{Envelope, ImagesBody, Resolved};
+use rialto_protocol::api::{Envelope, ErrorCode, ImagesBody, Resolved, listed};
 use rialto_protocol::model::{AppSpec, PullPolicy, ServiceSpec};
+use rialto_protocol::view::View;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use super::HOST;
 use super::validate::{check_app_name, check_spec};
@@ -20,13 +25,54 @@ use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{self, Options, Segment, switch};
 
-/// Overall timeout for registry lookups. It is short because the user's deploy waits for them.
-pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of concurrent registry lookups.
+/// The timeout of one image's lookup. The registry client gives up earlier, with a more precise error.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of concurrent registry lookups. Clients derive their timeouts from both limits.
 pub(super) const CONCURRENT_LOOKUPS_MAX: usize = 16;
 
 /// The digest of each image name that was looked up in its registry, or the reason why it has none.
 pub type Lookups = BTreeMap<String, Result<String, LookupError>>;
+
+/// A lookup that a user has asked for, and that has failed.
+struct FailedLookup {
+    service: String,
+    image: String,
+    error: LookupError,
+}
+
+impl FailedLookup {
+    /// Whether the service would get what the cluster already has under the name. Otherwise its tasks must pull the
+    /// image, so the change succeeds only once the registry works.
+    fn leaves_older_image(&self, view: &View<'_>, deployed: &AppSpec) -> bool {
+        // Builders put a registry into names that were never pushed, and a cluster may have no way to any registry.
+        let is_import = view.image_builds(&self.image).iter().any(|build| build.is_newest && build.is_imported);
+        if is_import && matches!(self.error, LookupError::NotFound(_) | LookupError::Unreachable(_)) {
+            return false;
+        }
+
+        let is_deployed = deployed.services.get(&self.service).is_some_and(|service| service.image == self.image);
+        is_deployed || view.has_image(&self.image)
+    }
+}
+
+/// Fails with the registries' errors if one of these lookups leaves a service with an older image.
+fn refuse_older_images(view: &View<'_>, app: &str, mut failed: Vec<FailedLookup>) -> Result<(), Problem> {
+    let deployed = view.app_spec(app).unwrap_or_default();
+    failed.retain(|lookup| lookup.leaves_older_image(view, &deployed));
+    let Some(first) = failed.first() else { return Ok(()) };
+
+    let code = match first.error {
+        LookupError::NotFound(_) => ErrorCode::Unplaceable,
+        _ => ErrorCode::Unreachable,
+    };
+    let describe = |lookup: &FailedLookup| format!("{} ({})", lookup.image, lookup.error);
+    let causes: BTreeSet<String> = failed.iter().map(describe).collect();
+    let causes = listed(Vec::from_iter(causes));
+
+    Err(Problem::new(code, format!("cannot resolve the image {causes}; nothing was changed"))
+        .at(format!("spec.services.{}.image", first.service))
+        .hint("try again, or keep the cluster's image by leaving out --resolve and `pull_policy: always`"))
+}
 
 #[derive(Deserialize, JsonSchema)]
 pub struct ResolveOptions {
@@ -72,7 +118,39 @@ impl Shared {
     /// Returns the spec with image digests filled in, and a remark for each name that could not be resolved. With
     /// `refresh`, names that the app has already pinned are resolved again. The registries' responses are added to
     /// `lookups`.
+    ///
+    /// Fails if an older image would run in the place of one that `refresh` or `pull_policy: always` asks for.
     pub async fn resolved(
+        &self,
+        app: &str,
+        spec: AppSpec,
+        refresh: bool,
+        lookups: &mut Lookups,
+    ) -> Result<(AppSpec, Vec<String>), Problem> {
+        let is_asked = |service: &ServiceSpec| {
+            let wants_newest = refresh || service.pull == PullPolicy::Always;
+            wants_newest && service.pull != PullPolicy::Never && service.image_digest.is_none() && service.replicas > 0
+        };
+        let asked = spec.services.iter().filter(|(_, service)| is_asked(service));
+        let asked: Vec<String> = asked.map(|(name, _)| name.clone()).collect();
+
+        let (spec, remarks) = self.resolved_where_possible(app, spec, refresh, lookups).await?;
+
+        let failed_lookup = |service: String| {
+            let image = spec.services.get(&service)?.image.clone();
+            let error = lookups.get(&image)?.clone().err()?;
+            Some(FailedLookup { service, image, error })
+        };
+        let failed: Vec<FailedLookup> = asked.into_iter().filter_map(failed_lookup).collect();
+        if !failed.is_empty() {
+            let app = app.to_owned();
+            self.read(move |view| refuse_older_images(view, &app, failed)).await??;
+        }
+        Ok((spec, remarks))
+    }
+
+    /// Like [`Shared::resolved`], but every failed lookup is only a remark. The caller must report `lookups`.
+    pub(super) async fn resolved_where_possible(
         &self,
         app: &str,
         spec: AppSpec,
@@ -123,7 +201,7 @@ impl Shared {
         }
         let mut digests = BTreeMap::new();
         let unknown = names.iter().filter(|name| !lookups.contains_key(*name)).cloned().collect();
-        lookups.extend(self.query_registries(unknown, REGISTRY_TIMEOUT).await);
+        lookups.extend(self.query_registries(unknown, LOOKUP_TIMEOUT).await);
         for (name, result) in lookups.iter().filter(|(name, _)| names.contains(*name)) {
             match result {
                 Ok(digest) => drop(digests.insert(name.clone(), digest.clone())),
@@ -162,7 +240,7 @@ impl Shared {
             (whole, unknown)
         });
         let (mut whole, unknown) = looked.await?;
-        lookups.extend(self.query_registries(unknown, REGISTRY_TIMEOUT).await);
+        lookups.extend(self.query_registries(unknown, LOOKUP_TIMEOUT).await);
         // The image may have been imported on another machine in the meantime.
         let looked = self.read(move |view| {
             whole.retain(|name, _| !view.has_image(name));
@@ -187,12 +265,11 @@ impl Shared {
         Ok((spec, remarks.into_iter().collect()))
     }
 
-    /// Looks up each name's digest in its registry.
-    pub(super) async fn query_registries(&self, names: BTreeSet<String>, timeout: Duration) -> Lookups {
-        let until = Instant::now() + timeout;
+    /// Looks up each name's digest in its registry. Each lookup has its own `limit`, so a slow one fails no other.
+    pub(super) async fn query_registries(&self, names: BTreeSet<String>, limit: Duration) -> Lookups {
         let look_up = |name: String| async move {
-            let late = |_| Err(LookupError::Failed("the registry did not respond in time".into()));
-            let result = timeout_at(until, self.images.look_up(name.clone())).await.unwrap_or_else(late);
+            let late = |_| Err(LookupError::Failed(format!("the registry did not respond in {} s", limit.as_secs())));
+            let result = timeout(limit, self.images.look_up(name.clone())).await.unwrap_or_else(late);
             (name, result)
         };
         futures::stream::iter(names).map(look_up).buffer_unordered(CONCURRENT_LOOKUPS_MAX).collect().await

@@ -160,7 +160,47 @@ async fn image_name_is_resolved_only_once() {
     let gone = deploy("gone.example/web:1", json!({})).await;
     assert!(gone["changed"] == true && gone["remarks"][0].as_str().unwrap().contains("no connection"), "{gone}");
     assert_eq!(held().await, Value::Null);
-    assert_eq!(deploy("gone.example/web:1", json!({"resolve": true})).await["changed"], false);
+    assert_eq!(deploy("gone.example/web:1", json!({})).await["changed"], false);
+    assert_eq!(deploy("gone.example/web:1", json!({"resolve": true})).await["code"], "unreachable");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_lookup_that_was_asked_for_never_keeps_the_older_image() {
+    let peer = Peer::found(&TestMesh::default(), 4).await;
+    let server = TestApi::of_peer(&peer);
+
+    for (app, image, code, cause) in [
+        ("a", "r.example/web:private", "unreachable", "access denied"),
+        ("b", "r.example/web:slow", "unreachable", "timed out"),
+        ("c", "r.example/web:typo", "unplaceable", "not found in the registry"),
+        ("d", "gone.example/web:1", "unreachable", "no connection"),
+    ] {
+        let path = format!("/v1/apps/{app}");
+        let spec = service(image, &["wait"], "always", 1);
+        let mut always = spec.clone();
+        always["services"]["web"]["pull"] = "always".into();
+
+        // There is no older image yet, so the tasks must pull.
+        let body = json!({"change": change(), "spec": spec, "resolve": true});
+        assert_eq!(server.send("PUT", &path, body.to_string()).await.1["changed"], true);
+
+        for (spec, resolve) in [(&spec, true), (&always, false)] {
+            let body = json!({"spec": spec, "resolve": resolve});
+            let planned = server.send("POST", &format!("{path}/images"), body.to_string()).await.1;
+            let body = json!({"change": change(), "spec": spec, "resolve": resolve});
+            let deployed = server.send("PUT", &path, body.to_string()).await.1;
+
+            for response in [planned, deployed] {
+                assert_eq!(response["code"], code, "{response}");
+                assert!(response["message"].as_str().unwrap().contains(cause), "{response}");
+            }
+        }
+    }
+
+    // An imported image need not be in its registry.
+    assert_eq!(server.send("POST", "/v1/images?name=r.example%2Fweb%3Atypo", "x".repeat(1_000)).await.0, 200);
+    let body = json!({"spec": service("r.example/web:typo", &["wait"], "always", 1), "resolve": true});
+    assert_eq!(server.send("POST", "/v1/apps/c/images", body.to_string()).await.0, 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
