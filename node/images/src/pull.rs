@@ -319,6 +319,6 @@ pub(super) fn nowhere(reasons: Vec<String>) -> ImageError {
              import`, or name a registry (HOST/NAME)"
                 .into()
         }
-        false => format!("cannot pull the image: {}", reasons.join("; ")),
+        false => format!("{}: {}", rialto_data::model::images::PULL_FAILED, reasons.join("; ")),
     })
 }

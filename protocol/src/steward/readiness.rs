@@ -9,6 +9,23 @@ use super::slot::Outdated;
 use crate::base::ids::ClaimId;
 use crate::ledger::index::ClaimEntry;
 
+/// The lengths of the start and of the end that are kept of an executor's error, in characters.
+const ERROR_HEAD_CHARS: usize = 250;
+const ERROR_TAIL_CHARS: usize = 450;
+
+/// Bounds an executor's error for the stewardship record. The middle is left out, because the error of a pull names
+/// the image first and the registry's response last, after those of the peers.
+pub(crate) fn bounded_error(error: &str) -> String {
+    let length = error.chars().count();
+    if length <= ERROR_HEAD_CHARS + ERROR_TAIL_CHARS {
+        return error.to_string();
+    }
+
+    let head = error.chars().take(ERROR_HEAD_CHARS);
+    let tail = error.chars().skip(length - ERROR_TAIL_CHARS);
+    head.chain(['…']).chain(tail).collect()
+}
+
 /// The reason why no machine has prepared a replacement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Obstacle {
@@ -35,6 +52,8 @@ pub(crate) struct Readiness {
     pub crowded: bool,
     /// The cause of the failure, if the new revision has exceeded its limit on 5xx responses.
     pub errors: Option<String>,
+    /// The error of the new revision's latest failed task, if that could not pull its image.
+    pub pull_error: Option<String>,
     /// The reasons from the auctions, once the shortage has lasted long enough to give up start-first.
     pub shortage: Option<String>,
     /// Since when each serving task has been ready, in monotonic ms. A task that needs no monitoring is absent.
@@ -76,5 +95,20 @@ impl Readiness {
     /// The obstacle to report: the first failure, or else the first of any kind.
     pub fn obstacle(&self) -> Option<&Obstacle> {
         self.obstacles.values().min_by_key(|obstacle| !obstacle.is_failure)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_error_keeps_its_image_and_the_response_of_its_registry() {
+        let error = format!("image web: {}r.example: over quota", "peer é: not found; ".repeat(100));
+        let bounded = bounded_error(&error);
+
+        assert!(bounded.starts_with("image web: ") && bounded.ends_with("r.example: over quota"), "{bounded}");
+        assert_eq!(bounded.chars().count(), ERROR_HEAD_CHARS + 1 + ERROR_TAIL_CHARS);
+        assert_eq!(bounded_error("short"), "short");
     }
 }

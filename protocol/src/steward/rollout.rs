@@ -23,6 +23,7 @@ use super::readiness::{Obstacle, Readiness};
 use super::slot::{FORCE_POLL_MS, Outdated};
 
 pub use self::failure::any_failed;
+pub(crate) use self::failure::last_pull_error;
 
 /// The longest that a task on a draining machine waits for room for its replacement or for the service's other tasks, in ms.
 pub(crate) const LEAVE_MS: u64 = 30_000;

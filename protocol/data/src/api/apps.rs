@@ -196,7 +196,7 @@ pub struct RolloutRow {
     pub to: String,
     /// Why the rollout has stopped, why it cannot replace the next task, or why it fell back to stop-first. In the
     /// phase `going` with `failed` above 0, it is the error of a replacement that could not be prepared. A rollback
-    /// keeps its cause here if that was the limit on 5xx responses.
+    /// keeps its cause here if that was the limit on 5xx responses, or an image that could not be pulled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }

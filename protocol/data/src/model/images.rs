@@ -12,6 +12,17 @@ pub const BUILD_ID_DIGITS: usize = 12;
 /// types. Peers of protocol 3 see a layer that nobody asks for.
 pub const IMPORT_MARK: u64 = u64::MAX;
 
+/// The start of the error of an image that no peer or registry has delivered. Claims and rollouts carry errors as
+/// text, and released peers use the same words.
+#[doc(hidden)]
+pub const PULL_FAILED: &str = "cannot pull the image";
+
+/// Whether the reason of a task, a rollout or a change is a failed pull, which does not show that the image is bad.
+#[doc(hidden)]
+pub fn is_pull_failure(reason: &str) -> bool {
+    reason.contains(PULL_FAILED)
+}
+
 /// A name without its digest.
 #[doc(hidden)]
 pub fn without_digest(image: &str) -> &str {

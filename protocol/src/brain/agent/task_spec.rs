@@ -55,7 +55,8 @@ impl Agent {
             attempt: claim.attempt,
             image: award.image.clone(),
             image_digest: award.image_digest.clone(),
-            image_at: award.image_at.clone(),
+            // The steward lists every machine that has some build of the tag, but a machine cannot fetch from itself.
+            image_at: award.image_at.iter().copied().filter(|peer| *peer != env.cx.me()).collect(),
             pull: award.pull,
             command: award.command.clone(),
             environment,

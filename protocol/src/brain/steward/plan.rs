@@ -19,7 +19,7 @@ use crate::model::{AppSpec, Claim, Condition, Mode, Outcome, Pace, ServiceSpec};
 use crate::steward::overlap::RequestedRuns;
 use crate::steward::readiness::Readiness;
 use crate::steward::reconcile::{ClusterState, Plan, Work, reconcile, reconcile_with};
-use crate::steward::{array, cron, graph};
+use crate::steward::{array, cron, graph, rollout};
 
 static NO_OUTCOMES: BTreeMap<String, Outcome> = BTreeMap::new();
 
@@ -142,7 +142,10 @@ impl Steward {
         let has_sidecars = !ready_since.is_empty() && spec.services.values().any(is_sidecar);
         let ownerless = rules::ownerless_slots(env, app, service);
         let prepared = self.readiness(env, app, name, revision);
-        let readiness = Readiness { errors, ready_since, has_sidecars, ownerless, scales_down_by_slot, ..prepared };
+        let is_rolling_out = work.progress.is_some_and(|progress| progress.is_on());
+        let pull_error = if is_rolling_out { rollout::last_pull_error(claims, revision) } else { None };
+        let readiness =
+            Readiness { errors, pull_error, ready_since, has_sidecars, ownerless, scales_down_by_slot, ..prepared };
         let mut plan = reconcile_with(now, Some(work), claims, &self.surroundings(env), &readiness);
 
         // The planner sees only this service. These steps account for the others.

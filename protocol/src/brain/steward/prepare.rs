@@ -32,7 +32,7 @@ use crate::ledger::index::ClaimEntry;
 use crate::membership::Loss;
 use crate::model::rollout::Phase;
 use crate::model::{AppSpec, ClaimState, ServiceSpec};
-use crate::steward::readiness::{Obstacle, Readiness};
+use crate::steward::readiness::{Obstacle, Readiness, bounded_error};
 use crate::steward::reconcile::Plan;
 use crate::wire::market::Slot;
 use crate::wire::prepare::{Prepare, PrepareStatus, Prepared};
@@ -66,7 +66,7 @@ const EXCHANGE_MS: u64 = 3 * BACKOFF_MAX_MS;
 const SOLICITATIONS_MAX: u32 = 5;
 /// How long start-first must lack capacity before it first falls back to stop-first, in ms.
 const SHORTAGE_MS: u64 = 1_000;
-/// Maximum length of one machine's reason, in characters. It becomes part of the stewardship record.
+/// Maximum length of the reasons for a shortage, in characters. They become part of the stewardship record.
 const REASON_CHARS_MAX: usize = 300;
 
 /// The preparations for one revision of a service.
@@ -142,7 +142,7 @@ impl Preparation {
     /// Gives up the current machine, so that the next candidate is asked.
     fn reject(&mut self, text: &str, is_failure: bool) {
         if let Some(target) = self.target.take() {
-            let text = text.chars().take(REASON_CHARS_MAX).collect();
+            let text = bounded_error(text);
             self.rejections.insert(target.machine, Obstacle { text, is_failure });
             self.next_ms = 0;
         }

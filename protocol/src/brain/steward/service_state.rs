@@ -11,6 +11,7 @@ use crate::brain::context::Urgency;
 use crate::brain::edits;
 use crate::brain::env::Env;
 use crate::ledger::Edit;
+use crate::model::images::is_pull_failure;
 use crate::model::rollout::{Phase, Progress};
 use crate::model::{RolloutCommand, RolloutRequest, ServiceSpec};
 use crate::steward::cron;
@@ -127,14 +128,16 @@ impl Steward {
 
         let before = stewarded.service_states.get(name).and_then(|state| state.progress.as_ref());
         let reverting = before.filter(|before| before.phase == Phase::Reverting);
-        let rollback_cause = reverting.and_then(|reverting| stewarded.error_verdict(name, reverting.to));
+        let error_verdict = reverting.and_then(|reverting| stewarded.error_verdict(name, reverting.to));
+        let failure = reverting.and_then(|reverting| reverting.reason.clone());
+        let rollback_cause = error_verdict.or(failure.filter(|reason| is_pull_failure(reason)));
 
         let state = stewarded.service_states.entry(name.to_string()).or_insert_with(|| ServiceState::starting_at(wall));
         state.watch = plan.watch;
 
         let mut notes = Notes::new();
         if let Some(mut progress) = progress {
-            // No failed task shows why this rollback happened, so its status keeps the cause.
+            // No task may show why this rollback happened, so its status keeps the cause.
             if progress.back && progress.reason.is_none() {
                 progress.reason = rollback_cause;
             }

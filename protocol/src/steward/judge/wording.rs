@@ -3,6 +3,7 @@
 use super::{Case, Facts};
 use crate::ledger::index::ClaimEntry;
 use crate::ledger::results::{End, Ending, Target};
+use crate::model::images::is_pull_failure;
 use crate::model::{Claim, ClaimState, Health, Outcome};
 
 const DETAIL_CHARS_MAX: usize = 1_000;
@@ -73,10 +74,14 @@ pub(super) fn rolled_back(app: &str, service: &str, target: &Target, facts: &dyn
     let progress = facts.progress(service).filter(|progress| progress.back || Some(progress.to) == target.revision);
     let cause = progress.and_then(|progress| progress.reason).map(|cause| format!(" ({})", line(&cause)));
     let blamed = last_failure(facts, service, target.revision);
+
+    // The rollout's reason already quotes the error of a pull.
+    let is_quoted = cause.as_deref().is_some_and(is_pull_failure);
+    let task_error = if is_quoted { None } else { blamed.and_then(|entry| entry.claim.reason.as_deref()) };
     let reason = format!(
         "{app}.{service} was rolled back because too many of its new tasks failed{}{}",
         cause.unwrap_or_default(),
-        detail(blamed.and_then(|entry| entry.claim.reason.as_deref())),
+        detail(task_error),
     );
     blaming(End { ending: Ending::RolledBack, ..failed(service, reason) }, blamed)
 }

@@ -4,8 +4,10 @@
 
 use super::{Phase, ProgressDeadline, Rollout};
 use crate::base::time::Now;
-use crate::ledger::index::ClaimEntry;
+use crate::ledger::index::{ClaimEntry, Slots};
+use crate::model::images::is_pull_failure;
 use crate::model::{ClaimState, FailureAction, Health, RolloutCommand, ServiceSpec};
+use crate::steward::readiness::bounded_error;
 use crate::steward::slot::ran_ms;
 use crate::wire::StopReason;
 
@@ -62,8 +64,9 @@ impl Rollout<'_> {
             return None;
         }
 
-        let reason = match self.obstacle {
-            Some(obstacle) if obstacle.is_failure => obstacle.text.clone(),
+        let reason = match (self.obstacle, &self.readiness.pull_error) {
+            (Some(obstacle), _) if obstacle.is_failure => obstacle.text.clone(),
+            (_, Some(error)) => format!("{failed} of {total} tasks failed: {error}"),
             _ => format!("{failed} of {total} tasks failed"),
         };
         Some(Failure { reason, action })
@@ -75,8 +78,9 @@ impl Rollout<'_> {
             return None;
         }
 
-        let reason = match self.obstacle {
-            Some(obstacle) => format!("no progress before the deadline: {}", obstacle.text),
+        let obstacle = self.obstacle.map(|obstacle| &obstacle.text);
+        let reason = match obstacle.or(self.readiness.pull_error.as_ref()) {
+            Some(cause) => format!("no progress before the deadline: {cause}"),
             None => "no progress before the deadline".to_string(),
         };
         Some(Failure { reason, action: self.pace.failure_action })
@@ -96,9 +100,32 @@ pub fn any_failed(now: Now, spec: &ServiceSpec, back: bool, revision: u64, began
         _ => entry.ended_at(now).unwrap_or(entry.claim.accepted_at) > began,
     };
 
-    entries
-        .iter()
-        .any(|entry| entry.claim.revision == revision && is_of_this_try(entry) && has_failed(spec, back, entry))
+    // A start-first rollback keeps the old task, so no later attempt separates the tries. The outage of a registry
+    // would then fail every further rollout of the revision.
+    let is_earlier_pull =
+        |entry: &ClaimEntry| pull_error(entry).is_some() && entry.ended_at(now).is_some_and(|ended| ended <= began);
+
+    let mut of_revision = entries.iter().filter(|entry| entry.claim.revision == revision);
+    of_revision.any(|entry| is_of_this_try(entry) && !is_earlier_pull(entry) && has_failed(spec, back, entry))
+}
+
+/// The error of a revision's latest failed task, if that could not pull its image.
+pub(crate) fn last_pull_error(claims: &Slots, revision: u64) -> Option<String> {
+    let tasks = claims.values().flatten().filter(|entry| {
+        let claim = &entry.claim;
+        let is_failing = matches!(claim.state, ClaimState::Exited | ClaimState::Failed)
+            || claim.health == Health::Unhealthy
+            || StopReason::of_claim(claim) == Some(StopReason::Unhealthy);
+        claim.revision == revision && is_failing
+    });
+    let latest = tasks.max_by_key(|entry| (entry.claim.accepted_at, entry.claim.id))?;
+    pull_error(latest).map(bounded_error)
+}
+
+/// The error of a task that could not pull its image.
+fn pull_error(entry: &ClaimEntry) -> Option<&str> {
+    let reason = entry.claim.reason.as_deref()?;
+    (entry.claim.state == ClaimState::Failed && is_pull_failure(reason)).then_some(reason)
 }
 
 /// Whether a task counts against its rollout: it exited within the monitoring period or failed to start, or it is

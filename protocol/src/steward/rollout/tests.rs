@@ -231,6 +231,12 @@ fn failures_from_before_the_rollout_do_not_count() {
         let claim = Claim { revision: 2, attempt, state, health, accepted_at, ..Claim::default() };
         ClaimEntry { owner: PeerId([1; 32]), claim: claim.into(), ended_ms: 0 }
     };
+    let unpulled = |at: u64| {
+        let reason = Some(crate::model::images::PULL_FAILED.to_string());
+        let state = ClaimState::Failed;
+        let claim = Claim { revision: 2, attempt: 2, state, reason, ended_at: Some(at), ..Claim::default() };
+        ClaimEntry { owner: PeerId([1; 32]), claim: claim.into(), ended_ms: at }
+    };
     let now = Now { ms: 60_000, wall: 60_000 };
     for (entries, expected) in [
         // A task that was already running is not part of the rollout, even if it is unhealthy now.
@@ -242,6 +248,9 @@ fn failures_from_before_the_rollout_do_not_count() {
         (vec![failed(2, 1, 49_000), failed(1, 2, 50_000)], false),
         // The other revision's attempt decides, regardless of the machine's clock.
         (vec![failed(1, 1, 49_000), failed(2, 2, 49_500)], true),
+        // A failed pull counts only against the rollout that it was part of.
+        (vec![failed(1, 1, 49_000), unpulled(49_500)], false),
+        (vec![failed(1, 1, 49_000), unpulled(51_000)], true),
         // A faulty member has exhausted the attempt numbers.
         (vec![failed(1, u32::MAX, 49_000), failed(2, u32::MAX, 51_000)], true),
     ] {

@@ -123,12 +123,23 @@ async fn run_that_cannot_start_or_fit_reports_why() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn older_image_is_fetched_from_machines_that_have_its_name() {
     let peer = Peer::found(&TestMesh::default(), 4).await;
+    let other = peer.join(2, 4).await;
     let server = TestApi::of_peer(&peer);
     for digest in ["sha256:01", "sha256:02"] {
-        let (name, digest, layers) = ("web:latest".into(), digest.into(), Vec::new());
-        let image = Request::Image { name, digest, bytes: 1, layers, present: true, brought: true };
-        peer.handle.request(image).await.unwrap();
+        for holder in [&peer, &other] {
+            let (name, digest, layers) = ("web:latest".into(), digest.into(), Vec::new());
+            let image = Request::Image { name, digest, bytes: 1, layers, present: true, brought: true };
+            holder.handle.request(image).await.unwrap();
+        }
     }
+    for holder in [&peer, &other] {
+        let has_both = || holder.handle.read(|brain, now| brain.view(now).image_builds("web"));
+        while !has_both().await.unwrap().iter().any(|build| build.holders.len() == 2) {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    }
+
+    // The machine that runs the task is not among its own sources.
     let mut body: Value = serde_json::from_str(&run_body("job", &["holders"])).unwrap();
     body["spec"]["services"]["web"]["image"] = "web".into();
     body["spec"]["services"]["web"]["image_digest"] = "sha256:01".into();
