@@ -5,12 +5,15 @@
 //! # Invariants
 //!
 //! - A follower does not deploy a digest that has failed, or that a rollback has replaced.
+//! - A digest that could not be pulled has not failed. It is undone, and tried again after a back-off.
 
 use std::collections::BTreeMap;
 
+use rialto_primitives::Backoff;
+use rialto_protocol::api::RolloutRow;
 use rialto_protocol::api::findings::Finding;
 use rialto_protocol::base::ids::PeerId;
-use rialto_protocol::model::images::short;
+use rialto_protocol::model::images::{is_pull_failure, short};
 use rialto_protocol::model::namespace::cli_for;
 use rialto_protocol::model::rollout::Phase;
 use rialto_protocol::model::setting::Topic;
@@ -31,7 +34,12 @@ const LOOK_MS: u64 = 1_000;
 const ARRIVAL_MS: u64 = 30_000;
 /// The number of consecutive failed lookups that is reported.
 const FAILURES_REPORTED: u32 = 3;
-const TEXT_CHARS_MAX: usize = 600;
+/// The first and the longest wait before digests that could not be pulled are tried again, in ms.
+const RETRY_MS: u64 = 10_000;
+const RETRY_MAX_MS: u64 = 3_600_000;
+/// How long the cause of a steward's rollback may take to arrive after its change, in ms.
+const CAUSE_MS: u64 = 30_000;
+const TEXT_CHARS_MAX: usize = 1_200;
 
 /// Digests by service.
 pub type Digests = BTreeMap<String, String>;
@@ -46,6 +54,9 @@ pub struct Followed {
     rollbacks: usize,
     /// Oldest first.
     refused: Vec<String>,
+    /// The refused digests that have failed, in their short form. A user has rolled the others back.
+    failed: Vec<String>,
+    postponed: Option<Postponed>,
     /// The digests that were undone for the failure of another. They are tried again with the next new one.
     held: Digests,
     trial: Option<Trial>,
@@ -68,6 +79,22 @@ struct Trial {
     has_failed: bool,
 }
 
+/// The digests of a trial that was undone because an image could not be pulled.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Postponed {
+    digests: Digests,
+    /// The number of their earlier trials that ended in the same way.
+    earlier: u32,
+    /// In ms since the Unix epoch.
+    since: u64,
+}
+
+impl Postponed {
+    fn is_due(&self, now: u64) -> bool {
+        now.abs_diff(self.since) >= Backoff::from_ms(RETRY_MS, RETRY_MAX_MS).delay_ms(self.earlier)
+    }
+}
+
 impl Followed {
     /// Also returns the peer that has reported last.
     fn current(view: View<'_>, namespace: &str, app: &str) -> (Option<PeerId>, Self) {
@@ -78,16 +105,21 @@ impl Followed {
         let mut state = latest.value.clone();
         for digest in reports.iter().flat_map(|report| &report.value.refused) {
             if state.refused.len() < REFUSED_MAX {
-                state.refuse(digest);
+                remember(&mut state.refused, digest);
+            }
+        }
+        for digest in reports.iter().flat_map(|report| &report.value.failed) {
+            if state.failed.len() < REFUSED_MAX {
+                remember(&mut state.failed, digest);
             }
         }
         (Some(latest.peer), state)
     }
 
-    fn refuse(&mut self, digest: &String) {
-        if !self.refused.contains(digest) {
-            self.refused.push(digest.clone());
-            self.refused.drain(..self.refused.len().saturating_sub(REFUSED_MAX));
+    fn refuse(&mut self, digest: &String, has_failed: bool) {
+        remember(&mut self.refused, digest);
+        if has_failed {
+            remember(&mut self.failed, &short(digest));
         }
     }
 
@@ -98,15 +130,68 @@ impl Followed {
         self.held = trial.to.clone();
         let mut tried = trial.to.clone();
         tried.retain(|service, digest| is_blamed(&(service, &*digest)));
-        tried.values().for_each(|digest| self.refuse(digest));
-        let names =
-            Vec::from_iter(tried.iter().map(|(service, digest)| format!("{} of {service}", short(digest)))).join(", ");
+        tried.values().for_each(|digest| self.refuse(digest, reason.is_some()));
+        self.postponed = None;
+
+        let names = describe(&tried);
         self.failure =
             reason.map(|reason| line(&format!("the new image {names} did not roll out: {reason}"), TEXT_CHARS_MAX));
     }
 
+    /// Ends the trial without a verdict on its digests, because an image could not be pulled.
+    fn postpone(&mut self, reason: &str, now: u64) {
+        let Some(trial) = self.trial.as_mut().filter(|trial| !trial.has_failed) else { return };
+        trial.has_failed = true;
+        let digests = trial.to.clone();
+
+        let text = format!("the new image {} will be tried again: {reason}", describe(&digests));
+        self.failure = Some(line(&text, TEXT_CHARS_MAX));
+
+        let same = self.postponed.take().filter(|postponed| postponed.digests == digests);
+        let earlier = same.map_or(0, |postponed| postponed.earlier.saturating_add(1));
+        self.postponed = Some(Postponed { digests, earlier, since: now });
+    }
+
+    fn is_postponed(&self, service: &str, digest: &String) -> bool {
+        self.postponed.as_ref().is_some_and(|postponed| postponed.digests.get(service) == Some(digest))
+    }
+
+    /// Reports the tags that still stand for a failed digest. After two peers have followed the app at once, the
+    /// refusals of both count, but only the failure of one.
+    fn report_failed_tags(&mut self, tags: &Digests) {
+        let mut failed = tags.clone();
+        failed.retain(|service, digest| {
+            self.running.get(service) != Some(&*digest)
+                && self.refused.contains(digest)
+                && self.failed.contains(&short(digest))
+        });
+        if failed.is_empty() || self.trial.is_some() {
+            return;
+        }
+
+        // One of them may have postponed a digest that the other has seen fail.
+        if failed.iter().any(|(service, digest)| self.is_postponed(service, digest)) {
+            self.postponed = None;
+            self.failure = None;
+        }
+        self.failure.get_or_insert_with(|| format!("the new image {} did not roll out", describe(&failed)));
+    }
+
+    /// Whether the steward has rolled back a followed service, and its rollout does not show that yet.
+    fn lacks_rollback_cause(&self, changes: &Changes, running: &Digests, rollouts: &[RolloutRow]) -> bool {
+        let is_new = changes.all_rollbacks().count() > self.rollbacks;
+        let is_changed =
+            |service: &String| self.running.get(service).is_some_and(|digest| running.get(service) != Some(digest));
+        let shows_rollback = |row: &RolloutRow| row.back || row.phase == Phase::Reverting.word();
+
+        is_new
+            && changes.all_rollbacks().last().is_some_and(|change| change.by_steward)
+            && !rollouts.iter().any(|row| is_changed(&row.service) && shows_rollback(row))
+            && self.running.keys().any(is_changed)
+    }
+
     /// Accounts for the changes of the app since the last look.
-    fn observe(&mut self, changes: &Changes, running: Digests, now: u64) {
+    fn observe(&mut self, changes: &Changes, running: Digests, rollouts: &[RolloutRow], now: u64) {
         let rollbacks = changes.all_rollbacks().count();
         if self.trial.is_none() && running != self.running {
             self.failure = None;
@@ -120,21 +205,59 @@ impl Followed {
             }
         }
         if rollbacks > self.rollbacks {
-            let is_gone = |(service, digest): &(&String, &String)| running.get(*service) != Some(digest);
-            let from = self.trial.as_ref().map(|trial| trial.from.clone()).unwrap_or_default();
-            for (service, digest) in self.running.clone().iter().filter(is_gone) {
-                if from.get(service) != Some(digest) {
-                    self.refuse(digest);
-                }
-            }
-            if self.trial.as_ref().is_some_and(|trial| trial.to.iter().any(|one| is_gone(&one))) {
-                let is_automatic = changes.all_rollbacks().last().is_some_and(|change| change.by_steward);
-                self.fail(is_automatic.then_some("too many tasks failed"), is_gone);
-            }
+            let is_automatic = changes.all_rollbacks().last().is_some_and(|change| change.by_steward);
+            self.observe_rollback(is_automatic, &running, rollouts, now);
         }
         self.rollbacks = rollbacks;
         self.running = running;
     }
+
+    /// Refuses the digests that a rollback has replaced, unless the steward has rolled back for a failed pull.
+    fn observe_rollback(&mut self, is_automatic: bool, running: &Digests, rollouts: &[RolloutRow], now: u64) {
+        let mut pull_errors: BTreeMap<&str, &str> = BTreeMap::new();
+        for row in rollouts {
+            if let Some(reason) = &row.reason
+                && is_automatic
+                && is_pull_failure(reason)
+            {
+                pull_errors.insert(&row.service, reason);
+            }
+        }
+        let is_gone = |(service, digest): &(&String, &String)| running.get(*service) != Some(*digest);
+        let is_blamed = |entry: &(&String, &String)| is_gone(entry) && !pull_errors.contains_key(entry.0.as_str());
+
+        let from = self.trial.as_ref().map(|trial| trial.from.clone()).unwrap_or_default();
+        for (service, digest) in self.running.clone().iter().filter(is_blamed) {
+            let is_excused = is_automatic && self.is_postponed(service, digest) && !self.has_open_trial();
+            if from.get(service) != Some(digest) && !is_excused {
+                self.refuse(digest, is_automatic);
+            }
+        }
+
+        let tried = self.trial.as_ref().map(|trial| trial.to.clone()).unwrap_or_default();
+        let pull_error = tried.iter().filter(is_gone).find_map(|(service, _)| pull_errors.get(service.as_str()));
+        if tried.iter().any(|entry| is_blamed(&entry)) {
+            self.fail(is_automatic.then_some("too many tasks failed"), is_blamed);
+        } else if let Some(reason) = pull_error {
+            self.postpone(reason, now);
+        }
+    }
+
+    fn has_open_trial(&self) -> bool {
+        self.trial.as_ref().is_some_and(|trial| !trial.has_failed)
+    }
+}
+
+/// Adds a digest to a list of the latest ones.
+fn remember(digests: &mut Vec<String>, digest: &String) {
+    if !digests.contains(digest) {
+        digests.push(digest.clone());
+        digests.drain(..digests.len().saturating_sub(REFUSED_MAX));
+    }
+}
+
+fn describe(digests: &Digests) -> String {
+    Vec::from_iter(digests.iter().map(|(service, digest)| format!("{} of {service}", short(digest)))).join(", ")
 }
 
 /// What the driver does before it calls [`ImageFollower::step`] again.
@@ -161,6 +284,8 @@ pub struct ImageFollower {
     /// The services of the trial that this follower has reported and must deploy.
     intent: Option<AppSpec>,
     undo_ms: u64,
+    /// Since when the cause of a steward's rollback has been missing.
+    awaits_cause_ms: Option<u64>,
     result: Watch,
 }
 
@@ -183,7 +308,18 @@ impl ImageFollower {
         let mut state = before.clone();
         let running = digests(&followed);
         if running != state.running || state.trial.is_some() || lookup.is_some() {
-            state.observe(&Changes::of(view, app), running, view.cluster_time());
+            let changes = Changes::of(view, app);
+            let rollouts = view.rollouts(app).unwrap_or_default();
+
+            // The cause decides whether the digest is refused. It is in another record than the rollback.
+            if state.lacks_rollback_cause(&changes, &running, &rollouts)
+                && now_ms < *self.awaits_cause_ms.get_or_insert(now_ms) + CAUSE_MS
+            {
+                return ImageAction::Wait(LOOK_MS);
+            }
+            self.awaits_cause_ms = None;
+
+            state.observe(&changes, running, &rollouts, view.cluster_time());
         }
         if let Some((found, errors)) = lookup {
             self.looked_up(view, app, &mut state, same_images(found, &followed), &errors);
@@ -218,6 +354,18 @@ impl ImageFollower {
         if [0, FAILURES_REPORTED].contains(&self.failed_lookups) {
             state.lookup_error = errors.first().map(|error| line(error, TEXT_CHARS_MAX));
         }
+
+        // A postponement ends when the tags move on, or when a user has deployed its digests.
+        let tags = digests(&found);
+        let is_awaited = tags
+            .iter()
+            .any(|(service, digest)| state.is_postponed(service, digest) && state.running.get(service) != Some(digest));
+        if state.postponed.is_some() && !is_awaited && errors.is_empty() && state.trial.is_none() {
+            state.postponed = None;
+            state.failure = None;
+        }
+        state.report_failed_tags(&tags);
+
         found.services.retain(|name, service| {
             let is_new = |digest: &String| state.running.get(name) != Some(digest) && !state.refused.contains(digest);
             service.replicas > 0 && service.image_digest.as_ref().is_some_and(is_new)
@@ -228,7 +376,9 @@ impl ImageFollower {
         let is_rolling =
             rollouts.iter().any(|row| found.services.contains_key(&row.service) && !ended.contains(&&*row.phase));
         let is_held = digests(&found).iter().all(|(service, digest)| state.held.get(service) == Some(digest));
-        if is_held || state.trial.is_some() || is_rolling {
+        let is_early = state.postponed.as_ref().is_some_and(|postponed| !postponed.is_due(view.cluster_time()))
+            && digests(&found).iter().all(|(service, digest)| state.is_postponed(service, digest));
+        if is_held || is_early || state.trial.is_some() || is_rolling {
             return;
         }
         let mut from = state.running.clone();
@@ -257,7 +407,8 @@ impl ImageFollower {
         let change = change.map(|change| change.row.revision.as_str());
         let services = spec.services.keys().filter(|name| is_tried(name)).cloned().collect();
         match self.result.look(view, Deploy { app, change, services, since: trial.since }, now_ms) {
-            Verdict::Good => (state.trial, state.failure) = (None, None),
+            Verdict::Good => (state.trial, state.failure, state.postponed) = (None, None, None),
+            Verdict::Bad { reason, .. } if is_pull_failure(&reason) => state.postpone(&reason, view.cluster_time()),
             Verdict::Bad { reason, service } => state.fail(Some(&reason), |(name, _)| Some(*name) == service.as_ref()),
             Verdict::Open | Verdict::Up => {}
         }
@@ -329,10 +480,13 @@ impl ImageDuties {
 pub(crate) fn findings(view: &View<'_>) -> Vec<Finding> {
     let finding = |(namespace, app): (String, String)| {
         let (_, state) = Followed::current(*view, &namespace, &app);
+        let is_registry_failing = state.lookup_error.is_some() || state.postponed.is_some();
+        let cure = if is_registry_failing { "check the registry and its login" } else { "push a working image" };
+
         let text = format!("{app} cannot follow its images: {}", state.lookup_error.or(state.failure)?);
         let mut finding = Finding::new(Finding::ROLLOUT_FAILED, Some(&namespace), &app, text).in_app(&app);
         finding.stage = state.refused.last().map_or(0, |digest| crate::notify::digest(&[digest]));
-        Some(finding.cured_by(format!("push a working image; `{} history {app}` shows what runs", cli_for(&namespace))))
+        Some(finding.cured_by(format!("{cure}; `{} history {app}` shows what runs", cli_for(&namespace))))
     };
     view.apps_following_images().into_iter().flatten().filter_map(finding).collect()
 }

@@ -12,12 +12,15 @@ use super::daemons::{Daemons, performs, running};
 use super::{DutyBug, IGNORED, Part, once, set_app};
 use crate::invariants::FOLLOWED_IMAGES;
 use crate::invariants::settles::{honest, look};
+use crate::preparation::{REGISTRY_DOWN, outage_end_ms, outage_suffix};
 use crate::test_cluster::service;
 use crate::{SimRng, World};
 
 pub const APP: &str = "watched";
 /// The pause of a daemon after a deploy, and between two looks, in ms.
 const PAUSE_MS: u64 = 1_000;
+/// The duration of the registry's outages in the workload, in ms.
+const OUTAGE_MS: u64 = 20_000;
 
 #[derive(Default)]
 struct Daemon {
@@ -63,6 +66,13 @@ impl FollowedImages {
         self.tag.clone()
     }
 
+    /// Pushes a good image that no machine can pull before `until_ms`. Lookups fail too, once it has been deployed.
+    pub fn push_before_outage(&mut self, until_ms: u64) -> String {
+        self.pushes += 1;
+        self.tag = format!("sha256:{:012}{:0>52}", self.pushes, outage_suffix(until_ms));
+        self.tag.clone()
+    }
+
     /// The app's only service, `web`.
     pub fn service(&self) -> ServiceSpec {
         let image = "registry.test/web:1".into();
@@ -96,6 +106,8 @@ impl FollowedImages {
             let Some(view) = look(world, at) else { continue };
             let duties = ImageDuties::of(view, me).unwrap_or_default();
             let now = world.now_ms();
+            let is_registry_down =
+                self.deploys.contains(&self.tag) && outage_end_ms(&self.tag).is_some_and(|until_ms| now < until_ms);
             let daemon = self.daemons.of(world, at);
             if duties.followed.is_empty() {
                 *daemon = Daemon::default();
@@ -106,6 +118,9 @@ impl FollowedImages {
                 continue;
             }
             match daemon.follower.step(view.in_namespace(self.namespace), me, APP, now, daemon.lookup.take()) {
+                ImageAction::LookUp(spec) if is_registry_down => {
+                    daemon.lookup = Some((spec, vec![REGISTRY_DOWN.into()]));
+                }
                 ImageAction::LookUp(mut spec) => {
                     for (name, service) in &mut spec.services {
                         service.image_digest =
@@ -156,17 +171,26 @@ impl Part for FollowedImages {
         self.drive(world);
     }
 
-    fn disturb(&mut self, _: &mut World, _: usize, rng: &mut SimRng) {
-        if rng.chance(0.04) {
-            self.push(rng.chance(0.7));
+    fn disturb(&mut self, world: &mut World, _: usize, rng: &mut SimRng) {
+        if !rng.chance(0.04) {
+            return;
+        }
+
+        // All duties share the generator, so a fixed rule for outages leaves the draws of the others as they are.
+        let is_good = rng.chance(0.7);
+        if is_good && self.pushes.is_multiple_of(2) {
+            self.push_before_outage(world.now_ms() + OUTAGE_MS);
+        } else {
+            self.push(is_good);
         }
     }
 
-    /// No peer may have a bad digest. The faults can make a good one fail.
+    /// No peer may have a bad digest. The faults can make a good one fail, but the registry's outage must not.
     fn check_done(&mut self, world: &mut World) -> Result<(), String> {
         for at in honest(world) {
             let deployed = self.deployed(world, at).unwrap_or_default();
-            let has_failed = self.deploys.contains(&self.tag) && self.failure(world, at).is_some();
+            let is_blamed = self.failure(world, at).is_some_and(|failure| !failure.contains(REGISTRY_DOWN));
+            let has_failed = self.deploys.contains(&self.tag) && is_blamed;
             if deployed.ends_with("bad") || deployed != self.tag && !has_failed {
                 return Err(format!("the tag is {}, but m{at} has {deployed}", self.tag));
             }

@@ -1,11 +1,14 @@
 //! Tests that a service follows its image's tag, but never to a digest that has failed or was rolled back.
 
-use rialto_operations::followed_images::{AUTHOR, keep_from_refused};
+use rialto_operations::followed_images::{AUTHOR, Followed, keep_from_refused};
 use rialto_protocol::base::ids::ChangeId;
-use rialto_protocol::event::Request;
-use rialto_protocol::model::{AppSpec, FailureAction, Pace};
+use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::model::setting::SettingChange;
+use rialto_protocol::model::{AppSpec, FailureAction, Pace, Sequence};
 use rialto_sim::duties::followed_images::{APP, FollowedImages};
+use rialto_sim::preparation::REGISTRY_DOWN;
 use rialto_sim::test_cluster::TestCluster;
+use serde_json::json;
 
 fn run(cluster: &mut TestCluster, driver: &mut FollowedImages, ms: u64) {
     for _ in 0..ms / 200 {
@@ -88,4 +91,57 @@ fn a_bad_digest_is_undone_although_the_report_of_its_trial_is_lost() {
     cluster.run(1_000);
     run(&mut cluster, &mut driver, 90_000);
     assert_eq!((driver.deployed(&cluster.world, 0), driver.deploys.len()), (first, 1));
+}
+
+#[test]
+fn a_digest_that_could_not_be_pulled_is_tried_again() {
+    for order in [Sequence::StopFirst, Sequence::StartFirst] {
+        for failure_action in [FailureAction::Continue, FailureAction::Pause, FailureAction::Rollback] {
+            let case = format!("{order:?}, {failure_action:?}");
+            let mut cluster = TestCluster::new(4, 3);
+            let mut driver = FollowedImages::new("default", None);
+            let mut web = driver.service();
+            web.rollout.update = Some(Pace { order, failure_action, ..Pace::default() });
+            cluster.deploy(APP, vec![("web", web)]);
+            run(&mut cluster, &mut driver, 10_000);
+
+            let good = driver.push_before_outage(cluster.world.now_ms() + 60_000);
+            run(&mut cluster, &mut driver, 55_000);
+            let failure = driver.failure(&cluster.world, 0).unwrap_or_default();
+            assert!(failure.contains(REGISTRY_DOWN), "{case}: {failure}");
+            assert_eq!(cluster.running(APP), 1, "{case}");
+
+            let history = cluster.view(0).history(APP, false).unwrap().revisions;
+            let tried = history.iter().find(|revision| revision.author == AUTHOR).unwrap();
+            let result = cluster.view(0).watch_change_of(APP, &tried.revision, &mut Default::default()).unwrap();
+            assert!(result.reason.as_ref().is_some_and(|reason| reason.contains(REGISTRY_DOWN)), "{case}: {result:?}");
+
+            run(&mut cluster, &mut driver, 120_000);
+            assert_eq!(driver.deployed(&cluster.world, 0), Some(good), "{case}");
+            assert_eq!(driver.failure(&cluster.world, 0), None, "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_failure_is_reported_although_a_rival_report_has_replaced_it() {
+    let mut cluster = TestCluster::new(5, 3);
+    let mut driver = FollowedImages::new("default", None);
+    let running = driver.tag.clone();
+    cluster.deploy(APP, vec![("web", driver.service())]);
+    let bad = driver.push(false);
+    run(&mut cluster, &mut driver, 90_000);
+    assert!(driver.failure(&cluster.world, 0).is_some());
+
+    // A follower on the other side of a partition has seen nothing of that trial, and has reported more often.
+    let worker = cluster.world.machine_of(&cluster.view(0).worker_for("images/default/watched").unwrap()).unwrap();
+    let rival: Followed = serde_json::from_value(json!({"turn": 1_000, "running": {"web": running}})).unwrap();
+    let report = ClientRequest::Setting(SettingChange::report("default", APP, Some(&rival)));
+    cluster.world.submit((worker + 1) % 3, u64::MAX, report);
+    cluster.run(3_000);
+    assert_eq!(driver.failure(&cluster.world, 0), None);
+
+    run(&mut cluster, &mut driver, 20_000);
+    assert!(driver.failure(&cluster.world, 0).unwrap().contains("did not roll out"));
+    assert_eq!(driver.deploys.iter().filter(|digest| **digest == bad).count(), 1);
 }

@@ -1,4 +1,4 @@
-//! The simulated registry and the preparation of tasks. Images can be missing or slow to pull.
+//! The simulated registry and the preparation of tasks. Images can be missing or slow to pull, and the registry can be down.
 
 use std::sync::Arc;
 
@@ -16,6 +16,23 @@ pub const SLOW_IMAGE: &str = "registry.test/web:slow";
 /// The duration of that pull, in ms.
 pub const SLOW_PULL_MS: u64 = 30_000;
 
+/// The error of every request while the registry is down.
+pub const REGISTRY_DOWN: &str = "cannot pull the image: registry.test: 503 Service Unavailable";
+/// Ends a digest that cannot be pulled before a time. The digits before it are that time, in simulated ms.
+const OUTAGE_MARK: &str = "down";
+const OUTAGE_DIGITS: usize = 12;
+
+/// The end of a digest that the registry does not deliver before `until_ms`.
+pub fn outage_suffix(until_ms: u64) -> String {
+    format!("{until_ms:0OUTAGE_DIGITS$}{OUTAGE_MARK}")
+}
+
+/// The time before which the registry does not deliver a digest, in simulated ms.
+pub fn outage_end_ms(digest: &str) -> Option<u64> {
+    let digits = digest.strip_suffix(OUTAGE_MARK)?;
+    digits.get(digits.len().checked_sub(OUTAGE_DIGITS)?..)?.parse().ok()
+}
+
 /// Obtains what tasks need.
 pub trait Preparation: Driver {
     /// Begins to obtain what a task needs on a machine. Returns the remaining time in µs, or the error.
@@ -24,6 +41,9 @@ pub trait Preparation: Driver {
         let executor = &mut self.machines_mut()[machine].executor;
         if spec.container.mounts.binds.iter().any(|bind| executor.missing_paths.contains(&bind.host)) {
             return Err("the path to bind-mount does not exist");
+        }
+        if spec.image_digest.as_deref().and_then(outage_end_ms).is_some_and(|until_ms| now_us / 1_000 < until_ms) {
+            return Err(REGISTRY_DOWN);
         }
         match spec.image.as_str() {
             MISSING_IMAGE => Err("the registry has no such image"),
