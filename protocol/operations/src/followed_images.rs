@@ -152,8 +152,9 @@ impl Followed {
         self.postponed = Some(Postponed { digests, earlier, since: now });
     }
 
-    fn is_postponed(&self, service: &str, digest: &String) -> bool {
-        self.postponed.as_ref().is_some_and(|postponed| postponed.digests.get(service) == Some(digest))
+    fn is_postponed(&self, service: &str, digest: &str) -> bool {
+        let postponed = self.postponed.as_ref().and_then(|postponed| postponed.digests.get(service));
+        postponed.is_some_and(|postponed| postponed == digest)
     }
 
     /// Reports the tags that still stand for a failed digest. After two peers have followed the app at once, the

@@ -67,7 +67,7 @@ fn refuse_older_images(view: &View<'_>, app: &str, mut failed: Vec<FailedLookup>
     };
     let describe = |lookup: &FailedLookup| format!("{} ({})", lookup.image, lookup.error);
     let causes: BTreeSet<String> = failed.iter().map(describe).collect();
-    let causes = listed(Vec::from_iter(causes));
+    let causes = listed(causes);
 
     Err(Problem::new(code, format!("cannot resolve the image {causes}; nothing was changed"))
         .at(format!("spec.services.{}.image", first.service))
@@ -144,7 +144,7 @@ impl Shared {
         let failed: Vec<FailedLookup> = asked.into_iter().filter_map(failed_lookup).collect();
         if !failed.is_empty() {
             let app = app.to_owned();
-            self.read(move |view| refuse_older_images(view, &app, failed)).await??;
+            self.read(move |view| refuse_older_images(&view, &app, failed)).await??;
         }
         Ok((spec, remarks))
     }

@@ -124,6 +124,7 @@ async fn run_that_cannot_start_or_fit_reports_why() {
 async fn older_image_is_fetched_from_machines_that_have_its_name() {
     let peer = Peer::found(&TestMesh::default(), 4).await;
     let other = peer.join(2, 4).await;
+    let _other_server = TestApi::of_peer(&other);
     let server = TestApi::of_peer(&peer);
     for digest in ["sha256:01", "sha256:02"] {
         for holder in [&peer, &other] {
@@ -133,9 +134,13 @@ async fn older_image_is_fetched_from_machines_that_have_its_name() {
         }
     }
     for holder in [&peer, &other] {
-        let has_both = || holder.handle.read(|brain, now| brain.view(now).image_builds("web"));
-        while !has_both().await.unwrap().iter().any(|build| build.holders.len() == 2) {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        let mut changes = holder.handle.changes();
+        loop {
+            let builds = holder.handle.read(|brain, now| brain.view(now).image_builds("web")).await.unwrap();
+            if builds.iter().any(|build| build.digest == "sha256:02" && build.holders.len() == 2) {
+                break;
+            }
+            tokio::time::timeout(Duration::from_secs(20), changes.changed()).await.unwrap().unwrap();
         }
     }
 
