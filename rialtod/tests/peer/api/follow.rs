@@ -123,12 +123,28 @@ async fn run_that_cannot_start_or_fit_reports_why() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn older_image_is_fetched_from_machines_that_have_its_name() {
     let peer = Peer::found(&TestMesh::default(), 4).await;
+    let other = peer.join(2, 4).await;
+    let _other_server = TestApi::of_peer(&other);
     let server = TestApi::of_peer(&peer);
     for digest in ["sha256:01", "sha256:02"] {
-        let (name, digest, layers) = ("web:latest".into(), digest.into(), Vec::new());
-        let image = Request::Image { name, digest, bytes: 1, layers, present: true, brought: true };
-        peer.handle.request(image).await.unwrap();
+        for holder in [&peer, &other] {
+            let (name, digest, layers) = ("web:latest".into(), digest.into(), Vec::new());
+            let image = Request::Image { name, digest, bytes: 1, layers, present: true, brought: true };
+            holder.handle.request(image).await.unwrap();
+        }
     }
+    for holder in [&peer, &other] {
+        let mut changes = holder.handle.changes();
+        loop {
+            let builds = holder.handle.read(|brain, now| brain.view(now).image_builds("web")).await.unwrap();
+            if builds.iter().any(|build| build.digest == "sha256:02" && build.holders.len() == 2) {
+                break;
+            }
+            tokio::time::timeout(Duration::from_secs(20), changes.changed()).await.unwrap().unwrap();
+        }
+    }
+
+    // The machine that runs the task is not among its own sources.
     let mut body: Value = serde_json::from_str(&run_body("job", &["holders"])).unwrap();
     body["spec"]["services"]["web"]["image"] = "web".into();
     body["spec"]["services"]["web"]["image_digest"] = "sha256:01".into();
@@ -160,7 +176,47 @@ async fn image_name_is_resolved_only_once() {
     let gone = deploy("gone.example/web:1", json!({})).await;
     assert!(gone["changed"] == true && gone["remarks"][0].as_str().unwrap().contains("no connection"), "{gone}");
     assert_eq!(held().await, Value::Null);
-    assert_eq!(deploy("gone.example/web:1", json!({"resolve": true})).await["changed"], false);
+    assert_eq!(deploy("gone.example/web:1", json!({})).await["changed"], false);
+    assert_eq!(deploy("gone.example/web:1", json!({"resolve": true})).await["code"], "unreachable");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_lookup_that_was_asked_for_never_keeps_the_older_image() {
+    let peer = Peer::found(&TestMesh::default(), 4).await;
+    let server = TestApi::of_peer(&peer);
+
+    for (app, image, code, cause) in [
+        ("a", "r.example/web:private", "unreachable", "access denied"),
+        ("b", "r.example/web:slow", "unreachable", "timed out"),
+        ("c", "r.example/web:typo", "unplaceable", "not found in the registry"),
+        ("d", "gone.example/web:1", "unreachable", "no connection"),
+    ] {
+        let path = format!("/v1/apps/{app}");
+        let spec = service(image, &["wait"], "always", 1);
+        let mut always = spec.clone();
+        always["services"]["web"]["pull"] = "always".into();
+
+        // There is no older image yet, so the tasks must pull.
+        let body = json!({"change": change(), "spec": spec, "resolve": true});
+        assert_eq!(server.send("PUT", &path, body.to_string()).await.1["changed"], true);
+
+        for (spec, resolve) in [(&spec, true), (&always, false)] {
+            let body = json!({"spec": spec, "resolve": resolve});
+            let planned = server.send("POST", &format!("{path}/images"), body.to_string()).await.1;
+            let body = json!({"change": change(), "spec": spec, "resolve": resolve});
+            let deployed = server.send("PUT", &path, body.to_string()).await.1;
+
+            for response in [planned, deployed] {
+                assert_eq!(response["code"], code, "{response}");
+                assert!(response["message"].as_str().unwrap().contains(cause), "{response}");
+            }
+        }
+    }
+
+    // An imported image need not be in its registry.
+    assert_eq!(server.send("POST", "/v1/images?name=r.example%2Fweb%3Atypo", "x".repeat(1_000)).await.0, 200);
+    let body = json!({"spec": service("r.example/web:typo", &["wait"], "always", 1), "resolve": true});
+    assert_eq!(server.send("POST", "/v1/apps/c/images", body.to_string()).await.0, 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
