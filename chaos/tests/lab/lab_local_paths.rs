@@ -206,10 +206,15 @@ fn a_service_is_built_and_a_failed_build_changes_nothing() {
     machine.done(&["rollback", "shop"]).unwrap();
     runs("built 1\n");
 
+    // buildah alone would reuse the step that has the old value.
+    project.write("compose.yaml", file.replace("WORD: built", "WORD: changed"));
+    deploy().ok().unwrap();
+    runs("changed 2\n");
+
     // The builder's cache holds the same steps for this machine's architecture.
     project.write("compose.yaml", "services: {web: {build: {context: app, platforms: [linux/s390x]}}}");
     let foreign = deploy();
     let causes = ["the image is built for s390x", "deploy through a peer that is s390x"];
     assert!(foreign.code != 0 && causes.iter().all(|cause| foreign.stderr.contains(cause)), "{foreign:?}");
-    runs("built 1\n");
+    runs("changed 2\n");
 }

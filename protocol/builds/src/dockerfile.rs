@@ -1,9 +1,15 @@
 //! Finds the images that a Dockerfile needs, and replaces their names. The peer fetches them, so the builder needs no
 //! registry login. All other syntax is left to the builder.
+//!
+//! `cache_keys` corrects the builder's cache, and `downloads` finds the steps that fetch a URL.
+
+mod cache_keys;
+mod downloads;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::BuildRequest;
+pub use cache_keys::with_cache_keys;
 
 /// The longest value of an argument that can become part of an image's name, in bytes.
 const VALUE_BYTES_MAX: usize = 1_024;
@@ -21,12 +27,17 @@ struct Instruction {
     words: Vec<String>,
     /// The images that it names, as written and with their variables filled in.
     images: Vec<(String, String)>,
+    /// Whether it may fetch a URL.
+    downloads: bool,
+    /// The digest of the inputs that the builder's cache overlooks.
+    key: Option<String>,
 }
 
 /// A Dockerfile whose stages are resolved.
 pub struct Dockerfile {
     instructions: Vec<Instruction>,
     needed: BTreeSet<String>,
+    downloads: bool,
 }
 
 /// A stage's name, the images that it needs, and the stages that it needs.
@@ -35,6 +46,7 @@ struct Stage {
     name: Option<String>,
     images: Vec<String>,
     stages: Vec<usize>,
+    downloads: bool,
 }
 
 impl Dockerfile {
@@ -44,6 +56,8 @@ impl Dockerfile {
         let mut global = platform_arguments(architecture);
         let mut stages: Vec<Stage> = Vec::new();
         let mut instructions = split(&request.dockerfile);
+        downloads::mark(&mut instructions, &request.options);
+        cache_keys::assign(&mut instructions, &request.options, architecture, &request.deploy);
         for instruction in &mut instructions {
             let is_from = instruction.words[0] == "FROM";
             if instruction.words[0] == "ARG" && stages.is_empty() {
@@ -71,6 +85,7 @@ impl Dockerfile {
             if is_from {
                 stage.name = instruction.operands().nth(2).map(|name| name.to_lowercase());
             }
+            stage.downloads |= instruction.downloads;
             stages.push(stage);
         }
         let target = match request.values_of("target").last() {
@@ -78,12 +93,22 @@ impl Dockerfile {
             None => stages.len().checked_sub(1).ok_or("the Dockerfile has no FROM")?,
         };
         let mut needed = BTreeSet::new();
+        let mut downloads = false;
         let mut left = BTreeSet::from([target]);
         while let Some(number) = left.pop_last() {
             needed.extend(stages[number].images.iter().cloned());
+            downloads |= stages[number].downloads;
             left.extend(&stages[number].stages);
         }
-        Ok(Self { instructions, needed })
+        Ok(Self { instructions, needed, downloads })
+    }
+
+    /// The ID in the name of the image. It is `inputs`, unless the target downloads a file. Each deploy must then build.
+    pub fn build_id(&self, inputs: &str, deploy: &str) -> String {
+        if !self.downloads {
+            return inputs.into();
+        }
+        blake3::hash(format!("{inputs} {deploy}").as_bytes()).to_hex().to_string()
     }
 
     /// The images that the target needs.
@@ -102,13 +127,11 @@ impl Dockerfile {
         let mut all = String::new();
         // Debian's buildah discards what later steps write to a volume, so these move to the end of their stage.
         let mut volumes = String::new();
+        let mounted =
+            |path: Option<&str>| path.and_then(|path| files.get(path)).map_or(inputs, String::as_str).to_string();
         for instruction in &self.instructions {
             all += &instruction.comments;
-            // It also reuses the cached result of a step although the files that the step mounts have changed.
-            for path in instruction.bind_mounts() {
-                let digest = path.and_then(|path| files.get(path)).map_or(inputs, String::as_str);
-                all += &format!("ARG RIALTO_MOUNT_{digest}=1\n");
-            }
+            all += &cache_keys::lines(instruction, &mounted);
             match instruction.words[0].as_str() {
                 "VOLUME" => volumes += &instruction.text,
                 "FROM" => all += &(std::mem::take(&mut volumes) + &instruction.renamed(local)),
@@ -126,6 +149,11 @@ impl Instruction {
 
     fn operands(&self) -> impl Iterator<Item = &String> {
         self.words[1..].iter().skip_while(|word| word.starts_with("--"))
+    }
+
+    /// The names that `ARG` or `ENV` sets. The words of a value with spaces are among them.
+    fn declared_names(&self) -> impl Iterator<Item = &str> {
+        self.words[1..].iter().filter_map(|word| word.split('=').next())
     }
 
     /// Each has its path, if that is in the main context.
@@ -275,9 +303,10 @@ fn split(text: &str) -> Vec<Instruction> {
         }
         next.words = std::mem::take(&mut joined).split_whitespace().map(String::from).collect();
         next.words[0].make_ascii_uppercase();
-        for end in next.words.iter().filter_map(|word| delimiter(word)) {
+        let unspaced = next.words.join(" ").replace("<< ", "<<").replace("<<- ", "<<-");
+        for end in unspaced.split(' ').filter_map(delimiter) {
             // Without its end, it is only text that looks like a here-document.
-            let Some(last) = lines.clone().position(|line| line.trim_start_matches('\t') == end) else { break };
+            let Some(last) = lines.clone().position(|line| line.trim_start_matches('\t') == end) else { continue };
             lines.by_ref().take(last + 1).for_each(|line| next.text.extend([line, "\n"]));
         }
         all.push(std::mem::take(&mut next));
@@ -287,6 +316,7 @@ fn split(text: &str) -> Vec<Instruction> {
 
 /// The line that ends the here-document that a word begins.
 fn delimiter(word: &str) -> Option<&str> {
+    let word = word.trim_start_matches(|c: char| c.is_ascii_digit());
     Some(word.strip_prefix("<<")?.trim_start_matches('-').trim_matches(['"', '\''])).filter(|end| !end.is_empty())
 }
 
@@ -320,6 +350,23 @@ mod tests {
         }
         assert!(parse("# nothing\n\\", &[]).is_err() && parse("FROM $X", &[]).is_err());
         assert!(parse(stages, &["--target=three"]).is_err());
+    }
+
+    #[test]
+    fn each_deploy_builds_only_if_the_target_may_download() {
+        for (steps, option, expected) in [
+            ("ADD https://example.com/a /a", "", true),
+            ("ADD --chmod=755 [\"a\", \"https://example.com/a\", \"/\"]", "", true),
+            ("ARG A\nENV B=$A/file\nADD ${B} /", "--build-arg=A=https://example.com", true),
+            ("ADD $FROM_THE_BASE /", "", true),
+            ("ADD --checksum=sha256:01 https://example.com/a /a", "", false),
+            ("ENV SITE=https://example.com\nARG JAR=target/*.jar\nADD ${JAR} app-$V.tar $HOME/", "", false),
+            ("ADD https://example.com/a /a\nFROM b", "", false),
+            ("ADD https://example.com/a /a\nFROM b\nCOPY --from=0 /a /", "", true),
+        ] {
+            let dockerfile = parse(&format!("FROM a\n{steps}"), &[option]).unwrap();
+            assert_eq!(dockerfile.build_id("01", "first") != dockerfile.build_id("01", "second"), expected, "{steps}");
+        }
     }
 
     #[test]

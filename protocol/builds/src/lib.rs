@@ -7,12 +7,13 @@
 //! | [`services`] | Which services are built, and the names of their images |
 //! | `request` | A build as a client asks for it, and the digest of its inputs |
 //! | `ignore` | The rules of `.dockerignore` |
-//! | `dockerfile` | The images that a Dockerfile needs |
+//! | `dockerfile` | The images that a Dockerfile needs, and the keys that correct the builder's cache |
 //! | [`placement`] | The architecture and the machine of a build |
 //!
 //! # Invariants
 //!
-//! - An image that the cluster builds is named after its inputs, so unchanged inputs build nothing.
+//! - An image that the cluster builds is named after its inputs, so unchanged inputs build nothing. A download is an
+//!   input that each deploy takes as changed.
 
 mod dockerfile;
 mod ignore;
@@ -20,6 +21,6 @@ pub mod placement;
 mod request;
 pub mod services;
 
-pub use dockerfile::Dockerfile;
+pub use dockerfile::{Dockerfile, with_cache_keys};
 pub use ignore::Ignore;
 pub use request::{BuildEvent, BuildRequest, Directory, Project};

@@ -98,7 +98,7 @@ impl Search {
     }
 }
 
-/// The app of a build. `command` only waits for its input to end. Each image has a cache of its own, at `/cache`.
+/// The app of a build. `command` only waits for its input to end. Its cache is at `/cache`.
 pub fn task(request: &BuildRequest, command: Vec<String>, constraints: Vec<Constraint>) -> AppSpec {
     let settings = &request.settings;
     let mut service = ServiceSpec {
@@ -123,7 +123,7 @@ pub fn task(request: &BuildRequest, command: Vec<String>, constraints: Vec<Const
     options.build = true;
     let cache = options.cache.get_or_insert_default();
     cache.path = "/cache".into();
-    cache.key = format!("build {}", blake3::hash(request.repository.as_bytes()).to_hex());
+    cache.key = format!("build {}", blake3::hash(request.cache_name().as_bytes()).to_hex());
     container.set_options(options);
     AppSpec { services: [(SERVICE.into(), service)].into(), single_run: true }
 }

@@ -7,12 +7,12 @@ use rialto_protocol::compose::build::{Build, is_remote};
 use rialto_protocol::model::ServiceSpec;
 use rialto_protocol::model::build_task::BuildSettings;
 use rialto_protocol::model::constraint::Constraint;
-use rialto_protocol::model::images::BUILD_ID_DIGITS;
+use rialto_protocol::model::images::{BUILD_ID_DIGITS, BUILD_TAG};
 use rialto_protocol::model::volume::Content;
 use serde::{Deserialize, Serialize};
 
 use crate::Ignore;
-use crate::services::{is_same, repository};
+use crate::services::{built_name, is_same, repository};
 
 /// The options with a value that the builder gets.
 const PASSED: [&str; 5] = ["build-arg", "label", "target", "add-host", "shm-size"];
@@ -23,6 +23,8 @@ const DOCKERFILE_BYTES_MAX: usize = 128 << 10;
 const OPTIONS_BYTES_MAX: usize = 32 << 10;
 /// The maximum number of secrets, and of additional contexts.
 const ENTRIES_MAX: usize = 64;
+/// The maximum number of other services whose images are searched for one of equal inputs.
+const SIBLINGS_MAX: usize = 256;
 
 /// What a client sends first in the session of `GET /v1/builds`.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -48,6 +50,12 @@ pub struct BuildRequest {
     /// The service's constraints. They decide among the architectures.
     pub constraints: Vec<Constraint>,
     pub settings: BuildSettings,
+    /// The same for all builds of one deploy, and for no others. It needs protocol 6, and the peer fills in an empty one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub deploy: String,
+    /// The name of the cache, if that is not `repository`. It needs protocol 6.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cache: String,
 }
 
 /// What the peer sends as output in that session.
@@ -137,8 +145,30 @@ impl BuildRequest {
         Some(message.into())
     }
 
+    /// Makes this one of the builds of a deploy. An app's builds of one Dockerfile share a cache, so that their common
+    /// steps run once.
+    pub fn join_deploy(&mut self, app: &str, build: &Build, deploy: &str) {
+        self.deploy = deploy.into();
+
+        // A cache counts towards the disk limit of each build that uses it, and builders may differ in its format.
+        let dockerfile = build.dockerfile.as_deref().unwrap_or("Dockerfile");
+        let builder = self.settings.builder.as_deref().unwrap_or_default();
+        self.cache = format!("{app} {} {dockerfile} {builder} {}", build.context, self.settings.disk_bytes);
+    }
+
+    /// The name of the build's cache. It also decides which machine is preferred.
+    pub fn cache_name(&self) -> &str {
+        if self.cache.is_empty() { &self.repository } else { &self.cache }
+    }
+
+    /// The names that a build with this ID would have for the services that the deploy has built before.
+    pub fn sibling_names(&self, id: &str) -> Vec<String> {
+        let built = self.images.values().filter(|image| image.contains(BUILD_TAG));
+        built.take(SIBLINGS_MAX).map(|image| built_name(image, id)).collect()
+    }
+
     pub(crate) fn values_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.options.iter().filter_map(move |option| option.strip_prefix("--")?.strip_prefix(name)?.strip_prefix('='))
+        values_of(&self.options, name)
     }
 
     /// Whether the registries are asked for newer base images.
@@ -166,6 +196,11 @@ impl BuildRequest {
         let all = (files, &self.options, secrets, &self.settings.builder, architecture, bases, unique);
         blake3::hash(&encode(&all)).to_hex()[..BUILD_ID_DIGITS].into()
     }
+}
+
+/// The values of the options `--NAME=VALUE` with this name.
+pub(crate) fn values_of<'a>(options: &'a [String], name: &'a str) -> impl Iterator<Item = &'a str> {
+    options.iter().filter_map(move |option| option.strip_prefix("--")?.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// Also applies the ignore file that is named after the Dockerfile, which replaces that of the context.
@@ -210,6 +245,22 @@ mod tests {
         for option in ["--volume=/:/host", "--ssh=default", "--network=none", "--target", "/"] {
             assert!(with(option).fault().is_some(), "{option}");
         }
+    }
+
+    #[test]
+    fn only_the_builds_of_one_app_and_dockerfile_share_a_cache() {
+        let cache = |app: &str, repository: &str, dockerfile: &str| {
+            let mut build = Build::default();
+            build.dockerfile = Some(dockerfile.into());
+            let mut request = BuildRequest { repository: repository.into(), ..BuildRequest::default() };
+            request.join_deploy(app, &build, repository);
+            request.cache_name().to_string()
+        };
+        let web = cache("shop", "shop-web", "Dockerfile");
+
+        assert_eq!(cache("shop", "shop-worker", "Dockerfile"), web);
+        assert_ne!(cache("shop", "shop-web", "other"), web);
+        assert_ne!(cache("blog", "shop-web", "Dockerfile"), web);
     }
 
     #[test]

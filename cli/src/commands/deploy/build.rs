@@ -1,9 +1,10 @@
 //! Builds the images of services that have `build`, and imports them.
 //!
-//! `builder` runs docker, podman or buildah, and `dialect` knows how they differ. `cluster` has the cluster build
-//! instead, and `context` packs the files for that.
+//! `builder` runs docker, podman or buildah, `dialect` knows how they differ, and `cache_keys` corrects the cache of
+//! the last two. `cluster` has the cluster build instead, and `context` packs the files for that.
 
 mod builder;
+mod cache_keys;
 mod cluster;
 mod context;
 mod dialect;

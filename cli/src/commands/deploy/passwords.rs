@@ -94,6 +94,12 @@ fn rule_for(file: &str) -> String {
     rule
 }
 
+/// The ignore file that a builder reads for the main context, if it exists.
+pub fn own_ignore_file(dialect: Dialect, dir: &Path, build: &Build) -> Option<PathBuf> {
+    let context = contexts(dir, build).into_iter().find(|context| context.name.is_none())?;
+    locate(dir, &ignore_file_for(dialect, dir, build, &context)).ok().filter(|file| file.is_file())
+}
+
 /// The ignore file that a builder reads for a context. It may not exist.
 fn ignore_file_for(dialect: Dialect, dir: &Path, build: &Build, context: &Context<'_>) -> String {
     let mut stems = Vec::new();

@@ -23,12 +23,12 @@ use rialto_node_workers::system_task::{new_change, new_name};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::model::namespace::cli_for;
 use rialto_protocol::model::system_task::SystemKind;
-use rialto_protocol::wire::OVER_DISK_LIMIT;
+use rialto_protocol::wire::{OVER_DISK_LIMIT, PROTOCOL_V6};
 use tokio::time::{Instant, timeout_at};
 
 use crate::Shared;
 use crate::http::error::{Problem, sentence};
-use crate::http::extract::Options;
+use crate::http::extract::{NoOptions, Options, Segment};
 use crate::images::{self, ImportOptions};
 use crate::machine_pools::runnable;
 use bases::{Base, stored_digest};
@@ -72,15 +72,28 @@ pub async fn build(
     let (peer, architecture) = found.await?.map_err(|message| Problem::new(ErrorCode::Unplaceable, message))?;
     if let Some(peer) = peer.filter(|peer| *peer != me && may_forward) {
         request.architectures = vec![architecture];
+        // An older peer refuses these fields. It only loses the sharing between services.
+        if !api.read(|view| view.all_support(PROTOCOL_V6)).await? {
+            request.deploy.clear();
+            request.cache.clear();
+        }
         return session::forward(api, peer, &request, requester).await;
+    }
+    if request.deploy.is_empty() {
+        request.deploy = new_change().hex();
     }
     let deadline = Instant::now() + Duration::from_millis(request.settings.deadline_ms);
     let dockerfile = Dockerfile::of(&request, &architecture).map_err(Problem::invalid)?;
     let fetching = timeout_at(deadline, bases::fetch(api, &request, &dockerfile, requester));
     let bases = fetching.await.map_err(|_| late(&request))??;
     let local = bases.iter().map(|(name, base)| (name.clone(), base_name(&base.tag))).collect();
-    let inputs = request.inputs(&architecture, &local, &new_change().hex());
-    let image = built_name(&request.repository, &inputs);
+    let inputs = request.inputs(&architecture, &local, &request.deploy);
+    let id = dockerfile.build_id(&inputs, &request.deploy);
+    let image = built_name(&request.repository, &id);
+    if stored_digest(api, &image).await?.is_none() {
+        let copying = timeout_at(deadline, copy_from_sibling(api, request.sibling_names(&id), &image, requester));
+        copying.await.map_err(|_| late(&request))??;
+    }
     if stored_digest(api, &image).await?.is_none() {
         Job {
             api,
@@ -97,11 +110,33 @@ pub async fn build(
         .run()
         .await?;
     }
-    // A file that no step reads changes the inputs, but not the image.
+    // A file that no step reads, or an unchanged download, changes the name but not the image.
     match request.current {
         Some(current) if stored_digest(api, &current).await? == stored_digest(api, &image).await? => Ok(current),
         _ => Ok(image),
     }
+}
+
+/// Stores the first of `siblings` that exists as `image`. They are builds of the same inputs for other services.
+///
+/// Each service needs a name of its own, by which `--no-build` and a plan recognize its earlier build.
+async fn copy_from_sibling(
+    api: &Shared,
+    siblings: Vec<String>,
+    image: &str,
+    requester: &dyn Requester,
+) -> Result<(), Problem> {
+    for sibling in siblings {
+        if stored_digest(api, &sibling).await?.is_none() {
+            continue;
+        }
+
+        say(requester, format!("{image} has the same inputs as {sibling}, and is a copy of it")).await;
+        let archive = images::archive::save(api.clone(), Segment(sibling), Options(NoOptions {})).await?.into_body();
+        let options = ImportOptions { name: Some(image.into()), fallback: None };
+        return images::import(api.clone(), Options(options), archive).await.map(drop);
+    }
+    Ok(())
 }
 
 fn late(request: &BuildRequest) -> Problem {
@@ -171,7 +206,7 @@ impl Job<'_> {
         let scoped = Scoped::new(&self.api.context, self.api.namespace());
         loop {
             let asked = search.clone();
-            let repository = self.request.repository.clone();
+            let repository = self.request.cache_name().to_string();
             let architecture = self.architecture.clone();
             let constraints = self.api.read(move |view| asked.constraints(view, &repository, &architecture)).await?;
             let spec = placement::task(self.request, main_command(self.request), constraints);

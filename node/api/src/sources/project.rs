@@ -9,6 +9,7 @@ use rialto_builds::services::{earlier_build, in_order, is_required, use_image};
 use rialto_builds::{BuildRequest, Project};
 use rialto_node_workers::program::Chunks;
 use rialto_node_workers::sources::Fetched;
+use rialto_node_workers::system_task::new_change;
 use rialto_operations::sources::{Reading, Refusal};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::compose::build::Build;
@@ -47,6 +48,7 @@ pub async fn read(
     let name = loaded.app.clone();
     let deployed = api.read(move |view| view.app_spec(&name)).await.map_err(of_cluster)?;
     let mut built = BTreeMap::new();
+    let deploy = new_change().hex();
     for (name, build) in in_order(&loaded.spec, &loaded.builds) {
         let Some(service) = loaded.spec.services.get(&name).cloned() else { continue };
         let current = earlier_build(&loaded.spec, deployed.as_deref(), &name);
@@ -62,6 +64,7 @@ pub async fn read(
         };
         let (mut request, entries) = request(&mut checkout, &loaded.file, &build, &service).await.map_err(named)?;
         request.current = current;
+        request.join_deploy(&loaded.app, &build, &deploy);
         request.images.extend(built.clone());
         let requester = Commit { fetched, entries, started };
         let image =

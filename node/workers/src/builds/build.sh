@@ -83,9 +83,18 @@ case $step in
     ;;
   # Without the capability SYS_CHROOT, a step cannot leave its root directory. The task lacks the other three.
   build)
+    layers=true
+    # No cache key can precede the ONBUILD steps of a base image. On a base without a history, buildah 1.28 cannot
+    # store a second layer. One layer for each stage avoids both, and is never cached.
+    while read -r line; do
+      case $line in 'FROM '*localhost/base:*) tag=${line#*localhost/base:} ;; *) continue ;; esac
+      facts=$(buildah inspect --type=image --format='{{len .OCIv1.History}} {{.Docker.Config.OnBuild}}' \
+        "localhost/base:${tag%% *}" </dev/null) || layers=false
+      case $facts in '0 '* | *[Aa][Rr][Gg]' '* | *--chown=* | *--mount=*) layers=false ;; esac
+    done <$private/Dockerfile
     touch $kept/dirty
     {
-      buildah build $policy --pull-never --layers --force-rm --format=docker --iidfile=$private/id \
+      buildah build $policy --pull-never --layers=$layers --force-rm --format=docker --iidfile=$private/id \
         --cap-drop=SYS_CHROOT,AUDIT_WRITE,MKNOD,NET_RAW --ignorefile=$private/ignore --file=$private/Dockerfile \
         "$@" $work/0 2>&1 || [ $? -lt 128 ] && rm $kept/dirty
     } | tee /proc/1/fd/1

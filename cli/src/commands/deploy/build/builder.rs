@@ -9,8 +9,9 @@ use std::{env, fs, io};
 
 use rialto_protocol::compose::build::{Build, architecture, is_remote};
 
+use super::cache_keys::keyed_dockerfile;
 use super::dialect::{self, Dialect};
-use crate::commands::deploy::passwords::{PasswordFiles, dockerfile_text};
+use crate::commands::deploy::passwords::{PasswordFiles, dockerfile_text, own_ignore_file};
 use crate::commands::deploy::paths::locate;
 use crate::commands::deploy::secrets;
 use crate::exit::{Exit, Failure};
@@ -121,7 +122,13 @@ impl Builder {
         arguments.extend(tag.iter().map(|tag| OsString::from(format!("--tag={tag}"))));
         self.temporary_tags.extend(tag.clone());
 
-        let mut dockerfile = build.inline.clone();
+        let platform = build.platform(machine, &self.architecture);
+        let mut keyed = None;
+        if !self.dialect.is_docker() {
+            keyed = keyed_dockerfile(dir, build, passwords, platform.as_deref().unwrap_or_default());
+        }
+
+        let mut dockerfile = keyed.clone().or_else(|| build.inline.clone());
         if let Some(rules) = passwords.ignore_rules(self.dialect, dir, service, build)? {
             let file = scratch.path().join("Dockerfile.dockerignore");
             fs::write(&file, rules)?;
@@ -131,6 +138,11 @@ impl Builder {
             } else {
                 arguments.extend(["--ignorefile".into(), file.into()]);
             }
+        } else if keyed.is_some()
+            && let Some(file) = own_ignore_file(self.dialect, dir, build)
+        {
+            // The builder would look for these rules beside the copy of the Dockerfile.
+            arguments.extend(["--ignorefile".into(), file.into()]);
         }
 
         if let Some(text) = &dockerfile {
@@ -144,7 +156,6 @@ impl Builder {
             fs::write(&file, secrets::source(content)?)?;
             arguments.push(format!("--secret=id={id},src={}", file.display()).into());
         }
-        let platform = build.platform(machine, &self.architecture);
         arguments.extend(platform.iter().map(|platform| OsString::from(format!("--platform={platform}"))));
         let target = platform.as_ref().map(|platform| format!(" for {}", one_line(platform))).unwrap_or_default();
         report(format!("building {service}{target} with {}", self.kind));

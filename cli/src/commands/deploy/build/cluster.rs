@@ -10,6 +10,7 @@ use rialto_client::{Client, SessionWriter};
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Frame};
 use rialto_protocol::compose::build::Build;
 use rialto_protocol::model::volume::Content;
+use rialto_protocol::wire::PROTOCOL_V6;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -29,6 +30,8 @@ const SILENCE: Duration = Duration::from_secs(60);
 pub struct Cluster<'a> {
     client: &'a Client,
     deadline: &'a Deadline,
+    /// Identifies the deploy to the peer.
+    id: String,
     /// The images that were built, by their names in the Compose file.
     built: BTreeMap<String, String>,
     /// Whether the cluster has run a build, and is therefore able to.
@@ -36,7 +39,7 @@ pub struct Cluster<'a> {
 }
 
 /// The app's directory.
-struct Files<'a>(&'a Path);
+pub struct Files<'a>(pub &'a Path);
 
 impl Project for Files<'_> {
     fn file(&self, path: &str) -> Result<Option<Vec<u8>>, String> {
@@ -55,7 +58,7 @@ fn failed(message: impl ToString) -> Failure {
 
 impl<'a> Cluster<'a> {
     pub fn new(client: &'a Client, deadline: &'a Deadline) -> Self {
-        Self { client, deadline, built: BTreeMap::new(), has_started: false }
+        Self { client, deadline, id: rialto_client::new_change().hex(), built: BTreeMap::new(), has_started: false }
     }
 
     /// Returns the name of the image. `current` is the build that the service runs.
@@ -72,6 +75,10 @@ impl<'a> Cluster<'a> {
         request.digest = self.deadline.excluding(|| pack(&context, None)).map_err(failed)?;
         request.current = current;
         request.images.extend(self.built.clone());
+        // An older peer refuses the fields that this sets, and builds each service by itself.
+        if self.client.version().await?["protocol"].as_u64() >= Some(PROTOCOL_V6.into()) {
+            request.join_deploy(&loaded.app, build, &self.id);
+        }
         // A build has its own deadline.
         let began = Instant::now();
         let deadline = self.deadline;
@@ -127,7 +134,7 @@ async fn send(writer: &mut SessionWriter, context: Context, digest: &str) -> Res
 }
 
 /// Returns the digest of the archive, and sends it to `parts`.
-fn pack(context: &Context, parts: Option<mpsc::Sender<Vec<u8>>>) -> io::Result<String> {
+pub fn pack(context: &Context, parts: Option<mpsc::Sender<Vec<u8>>>) -> io::Result<String> {
     let mut hash = Sha256::new();
     context.pack(BufWriter::with_capacity(FRAME_BYTES_MAX, Parts(parts)), &mut hash)?;
     Ok(rialto_protocol::base::ids::hex(&hash.finalize()))
