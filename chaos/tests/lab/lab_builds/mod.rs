@@ -1,15 +1,19 @@
 //! The cluster builds images with the real buildah. `forge` pushes to Gitea, `large` builds a large context, and
 //! `newer` builds with a recent buildah.
+//!
+//! `cache` compares builds with and without the cache, and `sharing` counts the builds of equal inputs.
 
+mod cache;
 mod forge;
 mod large;
 mod newer;
+mod sharing;
 
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use rialto_chaos::netns::{Lab, Machine, Output, run_within, until};
+use rialto_chaos::netns::{GitServer, Lab, Machine, Output, run_within, until};
 
 use crate::registry::{self, Registry};
 use crate::{TIMEOUT, cluster_of, in_namespace, live, require_lab, wait_for_output};
@@ -54,6 +58,22 @@ impl Project {
 
 fn sh(machine: &Machine, script: &str) -> String {
     machine.done(&["exec", "shop.web.1", "--", "sh", "-c", script]).unwrap().stdout
+}
+
+/// The name of a service's image.
+fn image_of(machine: &Machine, service: &str) -> String {
+    let found: serde_json::Value = machine.json(&["inspect", "shop"]).unwrap();
+    found[0]["spec"]["services"][service]["image"].as_str().unwrap_or_else(|| panic!("{found}")).into()
+}
+
+/// Sets the content of a file that the Git server's web server offers without a login, and returns its URL.
+fn publish(server: &GitServer, content: &str) -> String {
+    let file = server.repository().with_file_name("download");
+    // A new time would count as a change.
+    if !fs::read(&file).is_ok_and(|old| old == content.as_bytes()) {
+        fs::write(file, content).unwrap();
+    }
+    server.url().replace("cgi-bin/git/app.git", "download")
 }
 
 /// Waits until a build has printed a line, and returns its machine.
