@@ -3,6 +3,7 @@
 //!
 //! `cache` compares builds with and without the cache, and `sharing` counts the builds of equal inputs.
 
+mod builders;
 mod cache;
 mod forge;
 mod large;
