@@ -63,10 +63,11 @@ pub(super) fn assign(instructions: &mut [Instruction], options: &[String], platf
         outer.insert(name.into(), platform.into());
     }
     for (name, value) in values_of(options, "build-arg").filter_map(|pair| pair.split_once('=')) {
-        outer.insert(name.into(), value.into());
+        outer.insert(name.into(), digest(&value));
     }
 
     let labels = BTreeSet::from_iter(values_of(options, "label").filter_map(|pair| pair.split('=').next()));
+    let labels_digest = digest(&labels);
     let has_downloads = instructions.iter().any(|instruction| instruction.downloads);
 
     end_mounted_stages(instructions);
@@ -98,7 +99,8 @@ pub(super) fn assign(instructions: &mut [Instruction], options: &[String], platf
 
         if starts_with_labels || runs_each_time || is_misjudged(instruction, uses_undeclared) {
             // The history has a set of names, so the count keeps two equal instructions from having one key.
-            let inputs = (keys_in_stage, &instruction.text, &mentioned, &labels, runs_each_time.then_some(deploy));
+            let inputs =
+                (keys_in_stage, &instruction.text, &mentioned, &labels_digest, runs_each_time.then_some(deploy));
             let key = digest(&inputs);
             instruction.key = Some(key);
             keys_in_stage += 1;
@@ -151,9 +153,8 @@ fn mentioned(text: &str, arguments: &BTreeMap<String, String>) -> BTreeMap<Strin
     let names = text.split(|c: char| !c.is_alphanumeric() && c != '_');
     let long_names = text.split(|c: char| !c.is_alphanumeric() && !matches!(c, '_' | '.' | '-'));
 
-    // Values can be large, and each instruction may mention each of them.
-    let found = BTreeMap::from_iter(names.chain(long_names).filter_map(|name| arguments.get_key_value(name)));
-    found.into_iter().map(|(name, value)| (name.clone(), digest(value))).collect()
+    let found = names.chain(long_names).filter_map(|name| arguments.get_key_value(name));
+    found.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 fn digest<T: Serialize>(inputs: &T) -> String {
