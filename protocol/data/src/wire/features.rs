@@ -313,6 +313,7 @@ mod tests {
         service.container.templates = true;
         service.set_options(serde_json::from_str(r#"{"logging":{"disabled":true}}"#).unwrap());
         service.container.network.hostname = Some("www".into());
+        service.container.network.dns.push([192, 0, 2, 53].into());
         service.set_server(true);
         service.set_stated_job(true);
         let mut spec = app(service);
