@@ -517,6 +517,9 @@ on_containers! {
             assert!(!runs.exists(), "{is_deleted}");
             let _ = std::fs::remove_dir_all(moved.join("executor"));
         }
+
+        // The check for leftovers needs a running peer.
+        peer.restart().await;
     }
 }
 
