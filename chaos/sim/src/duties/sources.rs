@@ -14,6 +14,7 @@ use super::daemons::{Daemons, performs, running};
 use super::{DutyBug, IGNORED, Part, once, set_app};
 use crate::invariants::SOURCES;
 use crate::invariants::settles::{honest, look};
+use crate::preparation::outage_suffix;
 use crate::test_cluster::service;
 use crate::{SimRng, World};
 
@@ -22,6 +23,8 @@ pub const APP: &str = "shop";
 /// The tasks are small, so that the other apps still fit.
 const TASK_MILLIS: u64 = 5;
 const BUILD_MS: u64 = 60_000;
+/// When the registry's outage ends, in simulated ms.
+pub const OUTAGE_END_MS: u64 = 90_000;
 
 /// What a commit does.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -45,6 +48,10 @@ pub enum Content {
     MissingImage,
     /// The peer is overloaded.
     Overload,
+    /// Its image cannot be pulled before [`OUTAGE_END_MS`].
+    MeetsOutage,
+    /// The same, and it has the steward roll it back.
+    RevertsInOutage,
 }
 
 /// A daemon's follower, and the action that it waits for.
@@ -226,7 +233,11 @@ impl Sources {
         let mut web = ServiceSpec { command: vec!["version".into()], ..service(2, TASK_MILLIS) };
         web.environment.insert("VERSION".into(), format!("{commit}{suffix}"));
         let reverting = Pace { failure_action: FailureAction::Rollback, ..Pace::default() };
-        web.rollout.update = (content == Content::Reverts).then_some(reverting);
+        web.rollout.update = matches!(content, Content::Reverts | Content::RevertsInOutage).then_some(reverting);
+        if matches!(content, Content::MeetsOutage | Content::RevertsInOutage) {
+            web.image = "registry.test/web:1".into();
+            web.image_digest = Some(format!("sha256:{:0>64}", outage_suffix(OUTAGE_END_MS)));
+        }
         let command =
             if content == Content::FailsJob { vec!["false".into()] } else { vec!["fail-after".into(), "20000".into()] };
         let job = ServiceSpec { command, restart: Restart::No, ..service(1, TASK_MILLIS) };

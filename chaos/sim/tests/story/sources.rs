@@ -6,7 +6,8 @@ use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::RolloutCommand;
 use rialto_sim::SimRng;
-use rialto_sim::duties::sources::{APP, Content, Sources};
+use rialto_sim::duties::sources::{APP, Content, OUTAGE_END_MS, Sources};
+use rialto_sim::preparation::REGISTRY_DOWN;
 use rialto_sim::test_cluster::TestCluster;
 
 const NAMESPACE: &str = "default";
@@ -288,4 +289,20 @@ fn a_missing_image_is_a_failure_only_after_half_an_hour() {
     assert_eq!(failures(&story.cluster.view(1)).len(), 1);
     story.driver.commits[0] = Content::Good;
     story.settle(SourceState::Synced, 0);
+}
+
+#[test]
+fn a_commit_whose_image_could_not_be_pulled_is_tried_again() {
+    for content in [Content::MeetsOutage, Content::RevertsInOutage] {
+        let mut story = Story::new(7, Content::Good);
+        story.settle(SourceState::Synced, 0);
+
+        story.driver.commits.push(content);
+        story.run(OUTAGE_END_MS - story.cluster.world.now_ms());
+        let error = story.row().unwrap().error.unwrap_or_default();
+        assert!(error.contains(REGISTRY_DOWN), "{content:?}: {error}");
+
+        assert_eq!(story.settle(SourceState::Synced, 1).error, None);
+        assert!((2..=5).contains(&story.driver.attempts_at(1)), "{content:?}: {:?}", story.driver.attempts);
+    }
 }

@@ -6,12 +6,14 @@
 //! account for, and deploys the branch again.
 
 use rialto_primitives::Backoff;
+use rialto_protocol::api::ChangeState;
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::model::change::ChangeKind;
-use rialto_protocol::view::View;
+use rialto_protocol::model::images::is_pull_failure;
+use rialto_protocol::view::{ResultWatch, View};
 
 use super::changes::{Changes, author, is_manual};
-use super::status::{Edition, Good, Head, Phase, Release, Stage, current, edition, line};
+use super::status::{Edition, Good, Head, Phase, Release, Retry, Stage, current, edition, line};
 use super::{Action, Applied, Commit, Outcome, Previous, Refusal, Source, SourceSpec, Status, worker_key};
 use crate::verdict::watch::{Deploy, Verdict, Watch, fingerprints, services_without};
 
@@ -21,8 +23,12 @@ const POLL_GAP_MS: u64 = 1_000;
 const RETRY_MS: u64 = 10_000;
 /// The number of consecutive failed polls that is reported.
 const FAILURES_REPORTED: u32 = 3;
-/// How often a commit is tried if the cluster refuses it.
+/// How often a commit is tried if the cluster refuses it, or cannot pull its images.
 const TRIES_MAX: u32 = 10;
+/// The waits before a commit whose image could not be pulled is deployed again.
+const PULL_RETRIES: Backoff = Backoff::from_ms(10_000, 3_600_000);
+/// How long the cause of a steward's rollback may take to arrive after its change, in ms.
+const CAUSE_MS: u64 = 10_000;
 /// How long a missing image is no failure, in ms.
 const IMAGE_WAIT_MS: u64 = 1_800_000;
 /// The longest time until a refused commit is tried again, in ms.
@@ -55,6 +61,8 @@ pub struct Follower {
     files: Files,
     /// Whether a restore held the app at the last step.
     is_held: bool,
+    /// Since when the cause of a steward's rollback has been missing, in monotonic ms.
+    awaits_cause_ms: Option<u64>,
     result: Watch,
 }
 
@@ -99,6 +107,16 @@ impl Scene<'_> {
         }
     }
 
+    /// Whether it is time to deploy a release again that was undone for a failed pull. That must not replace what a user
+    /// has deployed in the meantime.
+    fn is_retry_due(&self, status: &Status) -> bool {
+        let Some((retry, release)) = status.retry.zip(status.release.as_ref()) else { return false };
+
+        release.phase == Phase::Restored
+            && self.view.cluster_time().abs_diff(retry.since) >= PULL_RETRIES.delay_ms(retry.earlier)
+            && !self.changes.after(&release.revision).any(is_manual)
+    }
+
     fn good(&self, commit: Option<Commit>, revision: Option<String>) -> Option<Good> {
         Some(Good { commit, revision: revision?, services: fingerprints(&*self.view.app_spec(self.app)?) })
     }
@@ -120,6 +138,7 @@ impl Follower {
             failed_polls: 0,
             files: Files::None,
             is_held: false,
+            awaits_cause_ms: None,
             result: Watch::default(),
         }
     }
@@ -255,12 +274,13 @@ impl Follower {
             return Action::Wait(look_ms.min(due_ms - scene.now_ms));
         }
         (self.polled_ms, self.polled_changes) = (scene.now_ms, scene.changes.own_count());
+        let is_retry_due = scene.is_retry_due(status);
         let settled = status.head.as_ref().filter(|head| {
             head.edition == self.edition
                 && match head.stage {
                     Stage::Pending => false,
                     Stage::Refused => head.tries_left == 0,
-                    Stage::Stored => !is_ahead || phase == Some(Phase::Restored),
+                    Stage::Stored => !is_retry_due && (!is_ahead || phase == Some(Phase::Restored)),
                 }
         });
         Action::Poll { spec: Box::new(scene.spec), known: settled.map(|head| head.commit.id.clone()) }
@@ -299,6 +319,10 @@ impl Follower {
             }
             return;
         };
+        if scene.is_retry_due(status) {
+            status.release.iter_mut().for_each(|release| release.fingerprint = None);
+        }
+
         let is_pending = status.head.as_ref().is_some_and(|head| head.stage == Stage::Pending);
         if !(is_ahead && (is_pending || status.release.is_some())) {
             scene.renew_good(status);
@@ -330,12 +354,16 @@ impl Follower {
         {
             status.good = Some(up);
         }
+        if status.failed_commit.as_ref() != Some(&commit.id) {
+            status.retry = None;
+        }
         let revision = scene.account(status);
         let since = scene.view.cluster_time();
         let notes = lines(&applied.notes);
         status.release =
             Some(Release { commit, since, revision, phase: Phase::Rolling, warnings, notes, fingerprint, up: None });
         self.result = Watch::default();
+        self.awaits_cause_ms = None;
     }
 
     fn refused(&mut self, scene: &Scene<'_>, status: &mut Status, refusal: Refusal) {
@@ -398,7 +426,17 @@ impl Follower {
         }
         let verdict = match later.iter().find(|change| change.kind == ChangeKind::ServiceRollback) {
             Some(change) => {
-                let reason = format!("too many tasks failed, so the steward had to {}", change.row.summary);
+                // The release's result has the cause, which decides whether the commit is tried again.
+                let result = scene.view.watch_change_of(scene.app, &release.revision, &mut ResultWatch::default());
+                if result.as_ref().is_some_and(|result| result.state == ChangeState::Open)
+                    && scene.now_ms < *self.awaits_cause_ms.get_or_insert(scene.now_ms) + CAUSE_MS
+                {
+                    return;
+                }
+
+                let pull_error = result.and_then(|result| result.reason).filter(|reason| is_pull_failure(reason));
+                let reason = pull_error
+                    .unwrap_or_else(|| format!("too many tasks failed, so the steward had to {}", change.row.summary));
                 Verdict::Bad { reason, service: None }
             }
             None => {
@@ -429,12 +467,20 @@ impl Follower {
                 if status.head.as_ref().is_some_and(|head| head.stage == Stage::Stored) {
                     (status.failure, status.failed_commit) = (None, None);
                 }
+                status.retry = None;
             }
             Verdict::Bad { reason, .. } if release.phase == Phase::Rolling => {
                 release.phase = if status.good.is_some() { Phase::Restoring } else { Phase::Stuck };
-                let failure = format!("commit {} did not roll out: {reason}", release.commit.short());
+
+                // The tasks of a stuck release pull again by themselves.
+                let earlier = status.retry.map_or(0, |retry| retry.earlier.saturating_add(1));
+                let is_retried = is_pull_failure(&reason) && status.good.is_some() && earlier < TRIES_MAX - 1;
+                status.retry = is_retried.then_some(Retry { earlier, since: scene.view.cluster_time() });
+
+                let outlook = if is_retried { " and will be tried again" } else { "" };
+                let failure = format!("commit {} did not roll out{outlook}: {reason}", release.commit.short());
                 status.failed_commit = Some(release.commit.id.clone());
-                status.failure = Some(line(&failure, TEXT_CHARS_MAX));
+                status.failure = Some(line(&failure, REFUSAL_CHARS_MAX));
             }
             Verdict::Bad { .. } | Verdict::Open => {}
         }

@@ -75,6 +75,17 @@ pub struct Status {
     pub(super) variables: Vec<String>,
     /// The app of the latest build.
     pub(super) build: Option<String>,
+    /// Set if the latest rollout has failed only because an image could not be pulled.
+    pub(super) retry: Option<Retry>,
+}
+
+/// A release that is to be deployed again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Retry {
+    /// The number of the commit's earlier rollouts that ended in the same way.
+    pub earlier: u32,
+    /// The time of the failure, in ms since the Unix epoch.
+    pub since: u64,
 }
 
 impl Topic for Status {
