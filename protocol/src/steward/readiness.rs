@@ -54,6 +54,8 @@ pub(crate) struct Readiness {
     pub errors: Option<String>,
     /// The error of the new revision's latest failed task, if that could not pull its image.
     pub pull_error: Option<String>,
+    /// The name of a machine that is still preparing a replacement.
+    pub preparing_on: Option<String>,
     /// The reasons from the auctions, once the shortage has lasted long enough to give up start-first.
     pub shortage: Option<String>,
     /// Since when each serving task has been ready, in monotonic ms. A task that needs no monitoring is absent.

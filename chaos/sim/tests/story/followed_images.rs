@@ -3,10 +3,11 @@
 use rialto_operations::followed_images::{AUTHOR, Followed, keep_from_refused};
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::{ClientRequest, Request};
+use rialto_protocol::model::images::is_pull_failure;
 use rialto_protocol::model::setting::SettingChange;
 use rialto_protocol::model::{AppSpec, FailureAction, Pace, Sequence};
 use rialto_sim::duties::followed_images::{APP, FollowedImages};
-use rialto_sim::preparation::REGISTRY_DOWN;
+use rialto_sim::preparation::{REGISTRY_DOWN, SLOW_IMAGE, SLOW_PULL_MS};
 use rialto_sim::test_cluster::TestCluster;
 use serde_json::json;
 
@@ -144,4 +145,20 @@ fn a_failure_is_reported_although_a_rival_report_has_replaced_it() {
     run(&mut cluster, &mut driver, 20_000);
     assert!(driver.failure(&cluster.world, 0).unwrap().contains("did not roll out"));
     assert_eq!(driver.deploys.iter().filter(|digest| **digest == bad).count(), 1);
+}
+
+#[test]
+fn a_pull_that_outlasts_the_progress_deadline_counts_as_a_failed_pull() {
+    let mut cluster = TestCluster::new(6, 3);
+    let mut web = FollowedImages::new("default", None).service();
+    web.rollout.progress_deadline_ms = Some(SLOW_PULL_MS / 2);
+    cluster.deploy(APP, vec![("web", web.clone())]);
+    cluster.run(20_000);
+
+    web.image = SLOW_IMAGE.into();
+    cluster.deploy(APP, vec![("web", web)]);
+    cluster.run(SLOW_PULL_MS * 2 / 3);
+
+    let reason = cluster.view(0).rollouts(APP).unwrap().remove(0).reason.unwrap_or_default();
+    assert!(is_pull_failure(&reason), "{reason}");
 }

@@ -213,6 +213,10 @@ impl Steward {
                 .extend(target.and_then(|target| target.ready).map(|place| (one.replaces, place || at_quota)));
             readiness.obstacles.extend(one.obstacle.clone().map(|obstacle| (slot.clone(), obstacle)));
         }
+
+        let pending = all.slots.values().filter_map(|one| one.target).find(|target| target.ready.is_none());
+        readiness.preparing_on = pending.map(|target| env.state.machine_name(&target.machine).to_string());
+
         if let (Some(waiting), Some((since_ms, tries))) = (waiting, all.crowded_since) {
             let progress = stewarded.service_states.get(name).and_then(|state| state.progress.as_ref());
             let has_fallen_back = progress.is_some_and(|progress| progress.stop_first.is_some());

@@ -5,7 +5,8 @@
 use super::{Phase, ProgressDeadline, Rollout};
 use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
-use crate::model::images::is_pull_failure;
+use crate::model::app::registry_of;
+use crate::model::images::{PULL_FAILED, is_pull_failure};
 use crate::model::{ClaimState, FailureAction, Health, RolloutCommand, ServiceSpec};
 use crate::steward::readiness::bounded_error;
 use crate::steward::slot::ran_ms;
@@ -78,8 +79,14 @@ impl Rollout<'_> {
             return None;
         }
 
+        // A slow or silent registry has reported no error yet, but the delay says nothing about the image either.
+        let preparing_on = self.readiness.preparing_on.as_ref();
+        let pulling_on = preparing_on.filter(|_| registry_of(&self.input.spec.image).is_some());
+        let slow_pull = pulling_on
+            .map(|machine| format!("{machine} {PULL_FAILED} {} or prepare its mounts in time", self.input.spec.image));
+
         let obstacle = self.obstacle.map(|obstacle| &obstacle.text);
-        let reason = match obstacle.or(self.readiness.pull_error.as_ref()) {
+        let reason = match obstacle.or(self.readiness.pull_error.as_ref()).or(slow_pull.as_ref()) {
             Some(cause) => format!("no progress before the deadline: {cause}"),
             None => "no progress before the deadline".to_string(),
         };
