@@ -242,8 +242,11 @@ impl Throttled {
     fn observe(&self, error: Option<&RegistryError>) {
         let host = self.registry.host();
         let outages = &self.images.0.outages;
+
+        // A firewall may deny the registry, or only the mirror may have the credentials. It is the only source then.
+        let is_closed = |error: &RegistryError| error.kind == Kind::Denied && !self.is_mirror();
         if let Some(error) = error
-            && (error.kind.is_transient() || error.kind == Kind::Limited)
+            && (error.kind.is_transient() || error.kind == Kind::Limited || is_closed(error))
         {
             if self.is_mirror() && !self.is_down() {
                 tracing::warn!(mirror = host, reason = error.reason, "skipping a registry mirror for a while");

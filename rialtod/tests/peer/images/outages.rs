@@ -194,21 +194,23 @@ async fn a_silent_mirror_gets_one_request() {
 }
 
 #[tokio::test]
-async fn a_skipped_mirror_is_used_again_if_the_registry_is_down() {
-    let script = Arc::new(Mutex::new(Script { fault: Some(Fault::Silence), at: 1, ..Script::default() }));
-    skip_waits(&script);
-    let registry = scripted(&script, "registry", |_| reply(503, "server", "mock", "")).await;
-    let mirror = scripted(&script, "mirror", serving(&image())).await;
-    let data = tempfile::tempdir().unwrap();
-    let images = store(data.path(), mirrored(registry.address, mirror.address));
+async fn a_skipped_mirror_is_used_again_if_the_registry_is_down_or_denies_access() {
+    for status in [503, 403] {
+        let script = Arc::new(Mutex::new(Script { fault: Some(Fault::Silence), at: 1, ..Script::default() }));
+        skip_waits(&script);
+        let registry = scripted(&script, "registry", move |_| reply(status, "server", "mock", "")).await;
+        let mirror = scripted(&script, "mirror", serving(&image())).await;
+        let data = tempfile::tempdir().unwrap();
+        let images = store(data.path(), mirrored(registry.address, mirror.address));
 
-    images.look_up(&registry.image()).await.unwrap();
-    assert_eq!(mirror.seen().len(), 2);
+        images.look_up(&registry.image()).await.unwrap();
+        assert_eq!(mirror.seen().len(), 2);
 
-    // The mirror now comes first again.
-    let before = registry.seen().len();
-    images.look_up(&registry.image()).await.unwrap();
-    assert_eq!(registry.seen().len(), before);
+        // The mirror now comes first again.
+        let before = registry.seen().len();
+        images.look_up(&registry.image()).await.unwrap();
+        assert_eq!(registry.seen().len(), before);
+    }
 }
 
 #[tokio::test]
