@@ -16,8 +16,9 @@ use super::resolve::Lookups;
 use crate::Shared;
 use crate::http::error::Problem;
 
-/// The timeout of each lookup. It is short because the client may already have waited for a slow registry.
-const TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout of each lookup. It is short because the client may already have waited for a slow registry, but it
+/// outlasts the wait for a silent mirror.
+const TIMEOUT: Duration = Duration::from_secs(7);
 
 impl Shared {
     /// Checks the unresolved images of a resolved spec. Names in `known` are not looked up again.
