@@ -14,6 +14,7 @@ use rialto_protocol::api::{Envelope, ErrorCode, Freed, FreedRow, LayerRow, PullL
 use rialto_protocol::base::ids::PeerId;
 use rialto_protocol::event::Request;
 use rialto_protocol::model::access::{Role, Scope};
+use rialto_protocol::model::app::registry_of;
 use rialto_protocol::model::namespace::{qualify, unqualify};
 use rialto_protocol::view::View;
 use schemars::JsonSchema;
@@ -44,7 +45,12 @@ pub async fn pull(api: Shared, Segment(name): Segment, _: Options<NoOptions>) ->
     let looked = api.read(move |view| {
         // A name that no machine has refers to the default registry.
         let name = whole.filter(|_| !view.has_image(&name)).unwrap_or(name);
-        (holders_of(&view, &name), name)
+
+        // Only the registry knows what a tag stands for now. Another machine's copy would hide its error.
+        let is_tag = registry_of(&name).is_some() && !name.contains('@');
+        let is_import = view.image_builds(&name).iter().any(|build| build.is_newest && build.is_imported);
+        let holders = if is_tag && !is_import { Vec::new() } else { holders_of(&view, &name) };
+        (holders, name)
     });
     let (holders, name) = looked.await?;
     let holders = holders.into_iter().map(|machine| machine.peer).filter(|peer| *peer != me).collect();
