@@ -91,6 +91,7 @@ pub async fn compare(
     resolve: bool,
 ) -> Result<WordedPlan, Failure> {
     selected.keep_others(spec);
+    selected.skip_lookups_of_others(spec);
     let mut remarks = name_images(client, app, spec, resolve).await?;
     // The peer has also resolved the images of the others.
     remarks.retain(|remark| !selected.is_about_other(remark));

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use rialto_client::Client;
 use rialto_protocol::api::listed;
-use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::volume::Content;
+use rialto_protocol::model::{AppSpec, PullPolicy};
 
 use super::file::{self, LoadedApp};
 use super::{build, deployed_spec};
@@ -104,6 +104,16 @@ impl Selection {
         match self.services.is_empty() {
             true => vec![app.into()],
             false => self.services.iter().map(|service| format!("{app}.{service}")).collect(),
+        }
+    }
+
+    /// Keeps the peer from looking up the images of the other services, because a failed lookup can fail the deploy.
+    /// [`Selection::keep_others`] undoes this.
+    pub fn skip_lookups_of_others(&self, spec: &mut AppSpec) {
+        for (name, service) in &mut spec.services {
+            if !self.services.is_empty() && !self.services.contains(name) {
+                service.pull = PullPolicy::Never;
+            }
         }
     }
 
