@@ -215,7 +215,7 @@ impl Steward {
         }
 
         let pending = all.slots.values().filter_map(|one| one.target).find(|target| target.ready.is_none());
-        readiness.preparing_on = pending.map(|target| env.state.machine_name(&target.machine).to_string());
+        readiness.preparing_on = pending.map(|target| env.state.machine_name(&target.machine));
 
         if let (Some(waiting), Some((since_ms, tries))) = (waiting, all.crowded_since) {
             let progress = stewarded.service_states.get(name).and_then(|state| state.progress.as_ref());
