@@ -16,6 +16,7 @@ use super::shipped::ring_of;
 use super::{ImageBuild, ImageUses, Reach, View};
 use crate::api::findings::Finding;
 use crate::base::ids::{AppId, PeerId, rendezvous};
+use crate::base::order::OrderBy;
 use crate::brain::rules;
 use crate::ledger::Document;
 use crate::ledger::index::images::ImageCopy;
@@ -51,7 +52,10 @@ pub struct SpareCopy {
 /// This machine's part in the spare copies of one namespace.
 #[derive(Clone, Debug, Default)]
 pub struct Spares {
+    /// The most urgent copy comes first.
     pub wanted: Vec<SpareCopy>,
+    /// The digests of the running images that this machine keeps even if its disk is low on space.
+    pub kept: BTreeSet<String>,
     /// The digests of the running images that this machine may give up, because another one keeps them.
     pub held: BTreeSet<String>,
 }
@@ -109,6 +113,8 @@ impl View<'_> {
             if holders.contains(&me) {
                 if self.main_holder(tag, &lasting, &image.services).is_some_and(|main| main != me) {
                     spares.held.insert(digest.clone());
+                } else {
+                    spares.kept.insert(digest.clone());
                 }
                 continue;
             }
@@ -148,6 +154,11 @@ impl View<'_> {
             let shortage = Shortage { tag, services: &[], holders: &build.holders, sources: &sources, missing: 1 };
             spares.wanted.extend(self.spare_copy(&shortage, pinned_name(&build.name, &build.digest), &build.digest));
         }
+
+        // Two tags of one digest can have different main holders, which must not rely on each other.
+        spares.held.retain(|digest| !spares.kept.contains(digest));
+        // With a backlog, every turn has come. In one common order, all candidates would fetch the same image at once.
+        spares.wanted.order_by_key(|spare| (!spare.is_running, spare.wait));
         spares
     }
 
@@ -182,6 +193,17 @@ impl View<'_> {
     fn reachable_copies(&self, name: &str, digest: &str) -> Vec<ImageCopy<'_>> {
         let copies = self.brain.index().copies_of(self.namespace, name);
         copies.filter(|copy| copy.image.digest == digest && self.is_up_now(&copy.peer)).collect()
+    }
+
+    /// Whether a running image has all its copies. It stops at the last of them, because each of thousands of services
+    /// can ask about an image that every machine has.
+    fn has_running_copies(&self, name: &str, digest: &str) -> bool {
+        let copies = self.brain.index().copies_of(self.namespace, name);
+        let holders = copies.filter(|copy| copy.image.digest == digest).map(|copy| copy.peer);
+        let lasting = holders.filter(|peer| self.is_up_now(peer) && !self.lasting(&[*peer]).is_empty());
+
+        let mut seen = BTreeSet::new();
+        lasting.filter(|peer| seen.insert(*peer)).take(RUNNING_COPIES).count() == RUNNING_COPIES
     }
 
     fn reachable_copies_by_digest(&self) -> BTreeMap<&str, Vec<ImageCopy<'_>>> {
@@ -250,6 +272,7 @@ impl View<'_> {
         // only the layers that have changed.
         let hosts = self.hosts_of_all(shortage.services);
         let ring = ring_of(shortage.tag);
+        let rack_of = |peer: &PeerId| index.machines.get(peer).and_then(|machine| machine.labels.get("rack"));
         let score = |peer: &PeerId, machine: &Machine| {
             let specs = shortage.services.iter().map(|(document, name)| &document.spec.services[*name]);
             let allowed =
@@ -257,7 +280,9 @@ impl View<'_> {
             let is_permanent = !self.brain.state().is_pooled(peer);
             let adds_site = index.spreads_over_sites()
                 && shortage.holders.iter().all(|holder| index.site_of(holder) != index.site_of(peer));
-            (hosts.contains(peer), allowed.count(), is_permanent, adds_site, rendezvous(ring, peer.ring()), *peer)
+            let adds_rack = shortage.holders.iter().all(|holder| rack_of(holder) != rack_of(peer));
+            let spread = (adds_site, adds_rack);
+            (hosts.contains(peer), allowed.count(), is_permanent, spread, rendezvous(ring, peer.ring()), *peer)
         };
 
         // In a large cluster, most machines find enough better ones long before the end of the list.
@@ -290,9 +315,13 @@ impl View<'_> {
         let view = self.in_namespace(&app.namespace);
         let mut images = document.spec.services.keys().flat_map(|name| view.images_for_failover(document, name));
         images.any(|(name, digest)| {
+            if digest.as_ref().is_some_and(|digest| view.has_running_copies(&name, digest)) {
+                return false;
+            }
+
             let copies = digest.map(|digest| view.reachable_copies(&name, &digest)).unwrap_or_default();
             let is_pulled = registry_of(&name).is_some() || !copies.is_empty();
-            is_pulled && !view.is_imported_build(&name, &copies) && peers_of(&copies).len() < RUNNING_COPIES
+            is_pulled && !view.is_imported_build(&name, &copies)
         })
     }
 
@@ -308,16 +337,20 @@ impl View<'_> {
     }
 
     fn image_copy_finding(&self, document: &Document, service: &str, name: &str, digest: &str) -> Option<Finding> {
-        let index = self.brain.index();
-        let copies = self.reachable_copies(name, digest);
-        let holders = peers_of(&copies);
-        if self.lasting(&holders).len() >= RUNNING_COPIES {
+        // Another finding covers a cluster of one machine.
+        if self.has_running_copies(name, digest) || !self.has_image_stores(RUNNING_COPIES) {
             return None;
         }
 
-        // Other findings cover an image that was never pulled, a lost import, and a cluster of one machine.
-        let known = index.copies_of(self.namespace, name).find(|copy| copy.image.digest == digest)?;
-        if (copies.is_empty() && known.is_imported()) || !self.has_image_stores(RUNNING_COPIES) {
+        // Other findings cover a lost import, and a task that cannot pull. But no task tries before a schedule is due.
+        let copies = self.reachable_copies(name, digest);
+        let holders = peers_of(&copies);
+        let known = self.brain.index().copies_of(self.namespace, name).find(|copy| copy.image.digest == digest);
+        let is_covered = match known {
+            Some(known) => copies.is_empty() && known.is_imported(),
+            None => document.spec.services[service].schedule.is_none() || registry_of(name).is_none(),
+        };
+        if is_covered {
             return None;
         }
 
@@ -328,7 +361,8 @@ impl View<'_> {
         };
         let changed_at = document.results().requests().next_back().map(|(_, request)| request.at);
         let since = copies.iter().filter_map(recorded_at).chain(changed_at).max().unwrap_or(0);
-        if Duration::from_millis(self.cluster_time().saturating_sub(since)) < turn_of(known.image.bytes) {
+        let bytes = known.map_or(0, |known| known.image.bytes);
+        if Duration::from_millis(self.cluster_time().saturating_sub(since)) < turn_of(bytes) {
             return None;
         }
 
@@ -337,7 +371,8 @@ impl View<'_> {
             1 => format!("only {} has", self.name_of(&holders[0])),
             _ => "fewer than two machines that are not draining have".to_string(),
         };
-        let text = |service: &str| format!("{who} the image {name} of {service}, so a failover may not find it");
+        let user = if holders.is_empty() { "its next task" } else { "a failover" };
+        let text = |service: &str| format!("{who} the image {name} of {service}, so {user} may not find it");
         let finding = of_service(Finding::SINGLE_IMAGE_COPY, &document.app, service, text);
         Some(if holders.is_empty() { finding.cured_by(self.cure_by_pull(name, digest)) } else { finding })
     }
@@ -353,7 +388,8 @@ impl View<'_> {
             let is_active = self.brain.documents().get(&image.app).is_some_and(|document| {
                 document.spec.services.contains_key(&image.service) && self.must_outlast(document, &image.service)
             });
-            if !is_active || !self.reachable_copies(&image.name, &image.digest).is_empty() {
+            let mut copies = self.brain.index().copies_of(self.namespace, &image.name);
+            if !is_active || copies.any(|copy| copy.image.digest == image.digest && self.is_up_now(&copy.peer)) {
                 continue;
             }
 

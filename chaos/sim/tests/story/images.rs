@@ -6,7 +6,7 @@ use rialto_protocol::base::ids::{ChangeId, PeerId};
 use rialto_protocol::event::{Description, Request};
 use rialto_protocol::model::constraint::ARCHITECTURE;
 use rialto_protocol::model::sidecar::PreStartStep;
-use rialto_protocol::model::{AppSpec, Executor, PullPolicy, RolloutCommand, ServiceSpec};
+use rialto_protocol::model::{AppSpec, Executor, PullPolicy, Restart, RolloutCommand, Schedule, ServiceSpec};
 use rialto_protocol::view::{ImageBuild, RevisionImages, SpareCopy};
 use rialto_sim::World;
 use rialto_sim::duties::images::{digest, record_of, record_of_pulled};
@@ -289,6 +289,25 @@ fn a_running_image_gets_a_second_copy_where_its_service_could_run() {
 
     cluster.world.crash(host, true);
     cluster.wait("another copy", 60_000, |cluster| matches!(turns(cluster)[..], [(1, _)]));
+}
+
+#[test]
+fn a_scheduled_job_without_any_copy_is_a_finding_and_one_holder_keeps_its_image() {
+    let mut cluster = stores(&["amd64"; 5]);
+    let mut spec = app(PULLED, 1);
+    let job = spec.services.get_mut("web").unwrap();
+    job.image_digest = Some(digest(1));
+    job.restart = Restart::No;
+    job.schedule = Some(Schedule { cron: "0 0 0 15 6 *".into(), ..Schedule::default() });
+    let (change, author) = (ChangeId([1; 16]), "test".into());
+    assert!(accepts(&mut cluster, 0, Request::Deploy { change, author, app: "shop".into(), spec }));
+    cluster.run(30_000);
+    assert!(lacks_second_copy(&cluster, 0));
+
+    (0..5).for_each(|at| record_pulled(&mut cluster, at, 1, true));
+    assert!(!lacks_second_copy(&cluster, 0));
+    let keeps = |at: &usize| cluster.view(*at).image_survey().unwrap().spares.kept.contains(&digest(1));
+    assert_eq!((0..5).filter(keeps).count(), 1);
 }
 
 #[test]

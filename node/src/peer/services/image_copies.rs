@@ -105,7 +105,7 @@ impl Copier {
         let Ok(store) = self.store.images.in_namespace(namespace) else { return Ok(()) };
         let deployed = survey.builds.iter().filter(|build| build.is_kept_here && survey.deployed.contains(build));
         let kept = deployed.filter(|build| !survey.spares.held.contains(&build.digest));
-        store.spare(kept.map(|build| build.digest.clone()).collect());
+        store.spare(kept.map(|build| &build.digest).chain(&survey.spares.kept).cloned().collect());
         store.set_spare_copies(survey.spares.held.clone());
         self.start_spares(&store, &survey.spares.wanted, before);
 
