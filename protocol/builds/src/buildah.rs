@@ -55,9 +55,7 @@ pub(crate) enum Feature {
     PatternInVariable,
     ShortestPrefix,
     DefaultWithoutColon,
-    /// A step names an inherited volume, or works in it.
-    WriteToVolume,
-    /// A step of a stage that inherits a volume. Only running it would show whether it writes there.
+    /// A step after a volume that the builder knows. Only running it would show whether it writes there.
     StepWithVolume,
 }
 
@@ -117,7 +115,7 @@ impl Feature {
             Self::DefaultWithoutColon => {
                 ("`${NAME-WORD}` or `${NAME+WORD}`", Refused("write `:-` or `:+`, which take an empty value as unset"))
             }
-            Self::WriteToVolume | Self::StepWithVolume => ("keeping what `RUN` writes to the VOLUME", since(37)),
+            Self::StepWithVolume => ("keeping what `RUN` writes to the VOLUME", since(37)),
         }
     }
 }

@@ -2,11 +2,12 @@
 //! registry login. All other syntax is left to the builder.
 //!
 //! `cache_keys` corrects the builder's cache, and `downloads` finds the steps that fetch a URL. `syntax` finds what a
-//! version of the builder would misread.
+//! version of the builder would misread, and `volumes` keeps the writes to a volume.
 
 mod cache_keys;
 mod downloads;
 mod syntax;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +36,8 @@ struct Instruction {
     downloads: bool,
     /// The digest of the inputs that the builder's cache overlooks.
     key: Option<String>,
+    /// Whether it is a `VOLUME` that a later stage could not declare in its place.
+    is_bound_to_stage: bool,
 }
 
 /// A Dockerfile whose stages are resolved.
@@ -44,6 +47,8 @@ pub struct Dockerfile {
     instructions: Vec<Instruction>,
     needed: BTreeSet<String>,
     downloads: bool,
+    /// The volumes of the target's base image, which the builder's copy of it lacks.
+    base_volumes: Vec<String>,
 }
 
 /// A stage's name, the images that it needs, and the stages that it needs.
@@ -63,6 +68,7 @@ impl Dockerfile {
         let mut stages: Vec<Stage> = Vec::new();
         let mut instructions = split(&request.dockerfile);
         downloads::mark(&mut instructions, &request.options);
+        volumes::mark(&mut instructions);
         cache_keys::assign(&mut instructions, &request.options, architecture, &request.deploy);
         for instruction in &mut instructions {
             let is_from = instruction.words[0] == "FROM";
@@ -109,7 +115,7 @@ impl Dockerfile {
             downloads |= stages[number].downloads;
             left.extend(&stages[number].stages);
         }
-        Ok(Self { target, instructions, needed, downloads })
+        Ok(Self { target, instructions, needed, downloads, base_volumes: Vec::new() })
     }
 
     /// The ID in the name of the image. It is `inputs`, unless the target downloads a file. Each deploy must then build.
@@ -133,21 +139,26 @@ impl Dockerfile {
     /// The text for the builder, in which each image has the name in `local`. `files` has the digests of the mounted
     /// files, and `inputs` stands for those of all other mounts.
     pub fn text(&self, local: &BTreeMap<String, String>, files: &BTreeMap<String, String>, inputs: &str) -> String {
-        let mut all = String::new();
-        // Debian's buildah discards what later steps write to a volume, so these move to the end of their stage.
-        let mut volumes = String::new();
         let mounted =
             |path: Option<&str>| path.and_then(|path| files.get(path)).map_or(inputs, String::as_str).to_string();
+        let mut volumes = self.volume_lines();
+
+        let mut all = String::new();
+        let mut stage_end = String::new();
+        let mut next_stage = 0;
         for instruction in &self.instructions {
             all += &instruction.comments;
             all += &cache_keys::lines(instruction, &mounted);
-            match instruction.words[0].as_str() {
-                "VOLUME" => volumes += &instruction.text,
-                "FROM" => all += &(std::mem::take(&mut volumes) + &instruction.renamed(local)),
-                _ => all += &instruction.renamed(local),
+            if instruction.words[0] == "FROM" {
+                all += &stage_end;
+                stage_end = volumes.remove(&next_stage).unwrap_or_default();
+                next_stage += 1;
+            }
+            if instruction.words[0] != "VOLUME" {
+                all += &instruction.renamed(local);
             }
         }
-        all + &volumes
+        all + &stage_end
     }
 }
 

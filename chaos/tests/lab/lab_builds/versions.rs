@@ -5,10 +5,10 @@ use std::fs;
 use rialto_chaos::netns::{Lab, Machine, run, until};
 use rialto_protocol::model::constraint::BUILDAH;
 
-use super::{Project, builders, sh};
+use super::{Project, builders, image_of, sh};
 use crate::{TIMEOUT, cluster_of};
 
-const FROM: &str = "FROM base\nRUN [\"/bin/busybox\", \"--install\", \"-s\", \"/bin\"]\n";
+const FROM: &str = "FROM base AS tools\nRUN [\"/bin/busybox\", \"--install\", \"-s\", \"/bin\"]\n";
 
 /// Imports the image `base`, which has busybox and declares the volume `/data`.
 fn import_base(lab: &Lab, machine: &Machine) {
@@ -26,6 +26,24 @@ fn import_base(lab: &Lab, machine: &Machine) {
     run("umoci", &["raw", "add-layer", "--image", &image, &layer]).unwrap();
     run("umoci", &["config", "--image", &image, "--config.volume", "/data", "--config.env", "PATH=/bin"]).unwrap();
     machine.done(&["image", "import", "--name", "base", &layout]).unwrap();
+}
+
+#[test]
+fn an_old_builder_keeps_the_writes_to_inherited_volumes() {
+    if !rialto_test_support::require_program("umoci") {
+        return;
+    }
+    let Some(lab) = cluster_of(1, 1) else { return };
+    let machine = lab.machine(0);
+    import_base(&lab, machine);
+    let project = Project::new(&lab);
+    let steps = "VOLUME /logs\nFROM tools\nRUN mkdir -p /logs && echo base >/data/file && echo stage >/logs/file\n";
+    project.define("", &format!("{FROM}{steps}"));
+
+    project.deploy(machine, "default").ok().unwrap();
+    assert_eq!(sh(machine, "cat /data/file /logs/file"), "base\nstage\n");
+    let detail = machine.done(&["image", "inspect", &image_of(machine, "web")]).unwrap().stdout;
+    assert!(detail.contains("/data") && detail.contains("/logs"), "{detail}");
 }
 
 #[test]
@@ -85,7 +103,7 @@ fn each_builder_gives_the_right_image_or_names_what_it_lacks() {
 
         // The last step of each fails if the builder has misread the others.
         for (since, steps) in [
-            (37, "RUN echo kept >/data/file\nRUN test -e /data/file"),
+            (28, "RUN echo kept >/data/file\nRUN test -e /data/file"),
             (36, "RUN <<EOF\ntouch /file\nEOF\nRUN test -e /file"),
             (36, "COPY <<EOF /file\ntext\nEOF\nRUN grep text /file"),
             (43, "RUN cat << EOF >/file\ntext\nEOF\nRUN grep text /file"),
@@ -104,8 +122,8 @@ fn each_builder_gives_the_right_image_or_names_what_it_lacks() {
         let output = deploy("COPY --chmod=+x docs/page /");
         assert!(output.code == 1 && output.stderr.contains("--chmod=755"), "{}: {output:?}", builder.name);
 
-        // A step that does not name the volume may still write to it.
-        let output = deploy("RUN true").ok().unwrap();
+        // The builder learns of a volume before the last step only if its path depends on the stage.
+        let output = deploy("ARG A=/a\nVOLUME $A\nFROM tools\nRUN true").ok().unwrap();
         assert_eq!(output.stderr.contains("older versions discard it"), minor < 37, "{}: {output:?}", builder.name);
     }
 }

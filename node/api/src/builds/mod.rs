@@ -88,9 +88,11 @@ pub async fn build(
         request.deploy = new_change().hex();
     }
     let deadline = Instant::now() + Duration::from_millis(request.settings.deadline_ms);
-    let dockerfile = Dockerfile::of(&request, &architecture).map_err(Problem::invalid)?;
+    let mut dockerfile = Dockerfile::of(&request, &architecture).map_err(Problem::invalid)?;
     let fetching = timeout_at(deadline, bases::fetch(api, &request, &dockerfile, requester));
     let bases = fetching.await.map_err(|_| late(&request))??;
+    let volumes = BTreeMap::from_iter(bases.iter().map(|(name, base)| (name.clone(), base.volumes.clone())));
+    dockerfile.restore_volumes(&volumes);
     let local = bases.iter().map(|(name, base)| (name.clone(), base_name(&base.tag))).collect();
     let inputs = request.inputs(&architecture, &local, &request.deploy);
     let id = dockerfile.build_id(&inputs, &request.deploy);
@@ -190,7 +192,7 @@ struct Job<'a> {
 impl Job<'_> {
     /// Tries machines until one has built the image, or the build itself has failed.
     async fn run(&self) -> Result<(), Problem> {
-        let needs = timeout_at(self.deadline, self.needs()).await.map_err(|_| late(self.request))??;
+        let needs = self.dockerfile.needs();
         let mut search = Search::default();
         if self.request.settings.builder.is_none() {
             search.oldest = Some(needs.iter().filter_map(Need::oldest).max().unwrap_or_default());
@@ -212,15 +214,6 @@ impl Job<'_> {
             say(self.requester, format!("{message}; trying again")).await;
             search.failed.push(machine);
         }
-    }
-
-    /// What the Dockerfile needs from its builder.
-    async fn needs(&self) -> Result<Vec<Need>, Problem> {
-        let mut volumes = BTreeMap::new();
-        for (name, base) in &self.bases {
-            volumes.insert(name.clone(), base.volumes(self.api).await?);
-        }
-        Ok(self.dockerfile.needs(&volumes))
     }
 
     /// Fails or warns if the builder lacks something. The code is `unreachable` if another machine should try.

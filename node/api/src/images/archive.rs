@@ -27,9 +27,15 @@ const HOLDERS_MAX: usize = 4;
 /// The maximum number of manifests and indexes that are tried for a multi-platform image.
 const DOCUMENTS_MAX: usize = 64;
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+const OTHER_CONFIG_PATH: &str = "config.json";
 
 /// `GET /v1/images/{name}/archive`.
 pub async fn save(api: Shared, Segment(name): Segment, _: Options<NoOptions>) -> Result<Response, Problem> {
+    save_with_config(api, name, None).await
+}
+
+/// A reader of `docker save` archives gets `config` in place of the image's configuration.
+pub(crate) async fn save_with_config(api: Shared, name: String, config: Option<Vec<u8>>) -> Result<Response, Problem> {
     check_new_name(&name)?;
     let permit = api.follower()?;
     let build = find(&api, name).await?;
@@ -40,7 +46,7 @@ pub async fn save(api: Shared, Segment(name): Segment, _: Options<NoOptions>) ->
     };
     let manifest = source.manifest(&build.digest).await.map_err(unavailable)?;
     let blobs = blobs_in(&manifest).map_err(|error| unavailable(io::Error::other(error)))?;
-    let head = head(&build.name, &manifest, &blobs).map_err(unavailable)?;
+    let head = head(&build.name, &manifest, &blobs, config).map_err(unavailable)?;
     // An image may list a layer twice.
     let blobs: BTreeMap<String, u64> = blobs.into_iter().collect();
     let length =
@@ -58,8 +64,8 @@ pub async fn save(api: Shared, Segment(name): Segment, _: Options<NoOptions>) ->
     Ok((headers, Body::from_stream(archive)).into_response())
 }
 
-/// The paths that the image in the archive of this name declares as volumes.
-pub(crate) async fn volumes(api: &Shared, name: &str) -> Result<Vec<String>, Problem> {
+/// The configuration of the image in the archive of this name.
+pub(crate) async fn config(api: &Shared, name: &str) -> Result<Value, Problem> {
     let build = find(api, name.into()).await?;
     let holders = build.holders.iter().copied().filter(|peer| *peer != api.me).take(HOLDERS_MAX).collect();
     let source = Source { api: api.clone(), holders };
@@ -71,9 +77,7 @@ pub(crate) async fn volumes(api: &Shared, name: &str) -> Result<Vec<String>, Pro
     };
     let unavailable =
         |error: io::Error| Problem::new(ErrorCode::Unreachable, format!("cannot read the image {name}: {error}"));
-    let config = reading.await.map_err(unavailable)?;
-
-    Ok(config["config"]["Volumes"].as_object().map(|paths| paths.keys().cloned().collect()).unwrap_or_default())
+    reading.await.map_err(unavailable)
 }
 
 /// Returns the build that a name stands for, if a reachable machine has it.
@@ -146,7 +150,7 @@ impl Source {
 }
 
 /// The entries before the blobs. `blobs` are the configuration and then the layers.
-fn head(name: &str, manifest: &[u8], blobs: &[(String, u64)]) -> io::Result<Vec<u8>> {
+fn head(name: &str, manifest: &[u8], blobs: &[(String, u64)], other_config: Option<Vec<u8>>) -> io::Result<Vec<u8>> {
     let tagged = name.split_once('@').map_or(name, |(tagged, _)| tagged);
     let short = Reference::parse(tagged).map_err(io::Error::other)?;
     let whole = if short.registry.is_some() { short.clone() } else { short.at(DOCKER_HUB) };
@@ -166,6 +170,7 @@ fn head(name: &str, manifest: &[u8], blobs: &[(String, u64)]) -> io::Result<Vec<
     });
     let mut paths = blobs.iter().map(|(digest, _)| path_of(digest));
     let (config, layers) = (paths.next(), paths.collect::<Vec<_>>());
+    let config = if other_config.is_some() { Some(OTHER_CONFIG_PATH.to_string()) } else { config };
     let saved = json!([{"Config": config, "RepoTags": [short_name], "Layers": layers}]);
     let files = [
         ("oci-layout".to_string(), br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec()),
@@ -174,7 +179,8 @@ fn head(name: &str, manifest: &[u8], blobs: &[(String, u64)]) -> io::Result<Vec<
         (path_of(&digest), manifest.to_vec()),
     ];
     let mut head = [entry_header("blobs/", 0)?, entry_header("blobs/sha256/", 0)?].concat();
-    for (path, content) in files {
+    let other_config = other_config.map(|content| (OTHER_CONFIG_PATH.to_string(), content));
+    for (path, content) in files.into_iter().chain(other_config) {
         head.extend(entry_header(&path, content.len() as u64)?);
         head.extend(content);
         head.resize(head.len().next_multiple_of(BLOCK as usize), 0);

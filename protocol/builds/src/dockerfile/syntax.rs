@@ -1,27 +1,26 @@
 //! Finds what a Dockerfile needs from its builder. It changes nothing, and leaves unknown syntax to the builder.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{Dockerfile, Instruction, delimiters, mount_field, name_length};
 use crate::buildah::{Feature, Need};
 
-/// The number of a stage's volumes that steps are compared with.
-const VOLUMES_MAX: usize = 64;
-/// A longer path is cut in messages, and a longer working directory is taken as unknown.
+/// A longer path is cut in messages.
 const PATH_CHARS_MAX: usize = 200;
 const QUOTES: [char; 2] = ['"', '\''];
 
 /// What a stage passes to those that are built on it.
-#[derive(Clone, Default)]
+#[derive(Clone, Copy, Default)]
 struct Inherited<'a> {
-    volumes: Vec<&'a str>,
-    /// Only a `WORKDIR` of the Dockerfile counts. Many base images work in their volume, and few steps write there.
-    directory: Option<String>,
+    /// One of the volumes that the builder knows.
+    volume: Option<&'a str>,
+    /// Whether the Dockerfile has set a `WORKDIR`.
+    has_directory: bool,
 }
 
 impl Dockerfile {
-    /// The first use of each feature in the stages that the target needs. `volumes` has those of each base image.
-    pub fn needs(&self, volumes: &BTreeMap<String, Vec<String>>) -> Vec<Need> {
+    /// The first use of each feature in the stages that the target needs.
+    pub fn needs(&self) -> Vec<Need> {
         let stages = self.numbered_stages();
         let used = used_stages(&stages, self.target);
 
@@ -29,9 +28,7 @@ impl Dockerfile {
         let mut results: Vec<Inherited<'_>> = Vec::new();
         for (number, stage) in stages.iter().enumerate() {
             let (_, from) = stage[0];
-            let mut state = from.stages.first().map(|parent| results[*parent].clone()).unwrap_or_default();
-            let of_base = from.images.first().and_then(|(_, name)| volumes.get(name));
-            state.add_volumes(of_base.into_iter().flatten().map(String::as_str));
+            let mut state = from.stages.first().map(|parent| results[*parent]).unwrap_or_default();
 
             if used.contains(&number) {
                 for &(line, instruction) in stage {
@@ -43,16 +40,16 @@ impl Dockerfile {
                 }
             }
 
-            // The builder gets a stage's own volumes after its last step, so they affect only later stages.
-            let declarations = stage.iter().filter(|(_, instruction)| instruction.words[0] == "VOLUME");
-            state.add_volumes(declarations.flat_map(|&(_, instruction)| paths(instruction)));
+            // The builder gets such a volume after the stage's last step, so it affects only later stages.
+            let bound = stage.iter().filter(|(_, instruction)| instruction.is_bound_to_stage);
+            state.volume = state.volume.or(bound.flat_map(|&(_, instruction)| paths(instruction)).next());
             results.push(state);
         }
         needs
     }
 
     /// The instructions of each stage, beginning with its `FROM`, and the numbers of their lines.
-    fn numbered_stages(&self) -> Vec<Vec<(usize, &Instruction)>> {
+    pub(super) fn numbered_stages(&self) -> Vec<Vec<(usize, &Instruction)>> {
         let mut stages: Vec<Vec<(usize, &Instruction)>> = Vec::new();
         let mut line = 1;
         for instruction in &self.instructions {
@@ -81,56 +78,21 @@ fn used_stages(stages: &[Vec<(usize, &Instruction)>], target: usize) -> BTreeSet
     used
 }
 
-impl<'a> Inherited<'a> {
-    fn add_volumes(&mut self, paths: impl Iterator<Item = &'a str>) {
-        let paths = paths.map(|path| path.trim_end_matches('/')).filter(|path| !path.is_empty());
-        self.volumes.extend(paths);
-        self.volumes.truncate(VOLUMES_MAX);
-    }
-
+impl Inherited<'_> {
     /// Follows one instruction, and returns what it needs.
     fn apply(&mut self, line: usize, instruction: &Instruction) -> Vec<Need> {
-        let features = features(instruction, self.directory.is_some());
+        let features = features(instruction, self.has_directory);
         let mut needs = Vec::from_iter(features.into_iter().map(|feature| Need { line, feature, volume: None }));
 
-        match instruction.words[0].as_str() {
-            "WORKDIR" => self.enter(paths(instruction).next().unwrap_or_default()),
-            "RUN" => needs.extend(self.volume_need(line, instruction)),
-            _ => {}
+        self.has_directory |= instruction.words[0] == "WORKDIR";
+        if instruction.words[0] == "RUN"
+            && let Some(volume) = self.volume
+        {
+            let volume = Some(volume.chars().take(PATH_CHARS_MAX).collect());
+            needs.push(Need { line, feature: Feature::StepWithVolume, volume });
         }
         needs
     }
-
-    fn enter(&mut self, path: &str) {
-        let directory = match &self.directory {
-            Some(current) if !path.starts_with(['/', '$']) => format!("{}/{path}", current.trim_end_matches('/')),
-            _ => path.to_string(),
-        };
-        self.directory = (directory.len() <= PATH_CHARS_MAX).then_some(directory);
-    }
-
-    fn volume_need(&self, line: usize, step: &Instruction) -> Option<Need> {
-        // A write to a mount is not meant to stay.
-        let mut command = step.text.as_str();
-        if let Some(flag) = step.flags().last() {
-            command = command.split_once(flag).map_or(command, |(_, rest)| rest);
-        }
-
-        let directory = self.directory.as_deref().unwrap_or_default();
-        let named = self.volumes.iter().find(|volume| names_path(command, volume) || names_path(directory, volume));
-        let (feature, volume) = match named {
-            Some(volume) => (Feature::WriteToVolume, volume),
-            None => (Feature::StepWithVolume, self.volumes.first()?),
-        };
-        Some(Need { line, feature, volume: Some(volume.chars().take(PATH_CHARS_MAX).collect()) })
-    }
-}
-
-/// Whether a text has this path, or one below it.
-fn names_path(text: &str, path: &str) -> bool {
-    let is_in_name = |c: char| c.is_alphanumeric() || "._-".contains(c);
-    text.match_indices(path)
-        .any(|(at, _)| !text[..at].ends_with(is_in_name) && !text[at + path.len()..].starts_with(is_in_name))
 }
 
 /// The operands, whether they are words or a JSON list.
@@ -246,8 +208,7 @@ mod tests {
 
     fn needs(text: &str) -> Vec<Need> {
         let request = BuildRequest { dockerfile: text.into(), ..BuildRequest::default() };
-        let volumes = BTreeMap::from([("db".to_string(), vec!["/data/".to_string()])]);
-        Dockerfile::of(&request, "amd64").unwrap().needs(&volumes)
+        Dockerfile::of(&request, "amd64").unwrap().needs()
     }
 
     fn found(text: &str) -> Vec<Feature> {
@@ -291,27 +252,17 @@ mod tests {
             "ENV A=${B:-c} D=${E}/f\nENV PS1='${PWD#/}'",
             "VOLUME /data\nRUN touch /data/a",
             "COPY --parents a /\nFROM b",
-            "FROM db\nCOPY a /data/",
-            "FROM db AS tools\nFROM a\nCOPY --from=tools /a /\nRUN touch /data/a",
+            "FROM db AS one\nVOLUME /data\nFROM one\nRUN touch /data/a",
+            "FROM b AS tools\nARG A\nVOLUME $A\nRUN a\nFROM a\nCOPY --from=tools /a /\nRUN touch $A/a",
         ] {
             assert!(found(&format!("FROM a\n{steps}\n")).is_empty(), "{steps}");
         }
     }
 
     #[test]
-    fn a_step_that_names_an_inherited_volume_must_keep_its_writes() {
-        for (text, expected) in [
-            ("FROM db\nRUN echo a >/data/a", Feature::WriteToVolume),
-            ("FROM db AS one\nWORKDIR /\nWORKDIR data\nFROM one\nRUN make", Feature::WriteToVolume),
-            (
-                "FROM a AS one\nVOLUME [\"/a\",\"/b\"]\nFROM one AS two\nFROM two\nRUN chown 1 /b",
-                Feature::WriteToVolume,
-            ),
-            ("FROM db\nRUN touch /database /var/data ./data", Feature::StepWithVolume),
-            ("FROM db\nRUN --mount=type=cache,target=/data/cache make", Feature::StepWithVolume),
-        ] {
-            assert_eq!(found(text), [expected], "{text}");
-        }
+    fn a_step_needs_its_writes_kept_if_the_builder_knows_a_volume() {
+        let text = "FROM a AS one\nARG A\nVOLUME $A\nFROM one AS two\nFROM two\nRUN make";
+        assert_eq!(found(text), [Feature::StepWithVolume]);
     }
 
     #[test]
