@@ -19,25 +19,26 @@ const PLACES: [&str; 13] = [
 ];
 
 /// A mounted directory renews all later steps at each edit, so it has a stage of its own, where it hides nothing.
+/// A `RUN` records the values of arguments and would hide a stale setting, so none follows them in their stage.
 const STEPS: &str = "FROM tools AS other
 RUN echo @stage@ >/stage
 FROM tools AS mounting
 RUN --mount=type=bind,source=src,target=/a --mount=type=bind,from=other,target=/b cat /a/* /b/stage >/seen
 FROM tools AS parent
+RUN mkdir /out && echo @command@ >/out/command
 ARG WORD
 ENV INHERITED=$WORD
-RUN mkdir /out && echo @command@ >/out/command
 FROM parent
-ARG GLOBAL
-LABEL global=$GLOBAL
-WORKDIR /out/$GLOBAL
-ARG ACCOUNT=@default@
 COPY --chown=@owner@ empty /out/empty
 COPY src /out/src
 RUN --mount=type=bind,source=version,target=/in cat /in >/out/mounted
 @fetch@
 @script@
 COPY --from=mounting /seen /out/
+ARG GLOBAL
+LABEL global=$GLOBAL
+WORKDIR /out/$GLOBAL
+ARG ACCOUNT=@default@
 USER $ACCOUNT
 ";
 
@@ -91,7 +92,9 @@ fn result_of(machine: &Machine, service: &str) -> (String, Value) {
     (files, settings)
 }
 
-/// Deploys after each of `edits` edits. Every place is edited once before any is edited again.
+/// Deploys after each of `edits` edits. No place is edited twice.
+///
+/// One edit renews all later steps, so two edits in one deploy would test only the earlier one.
 fn compare(builder: &Builder, seed: u64, edits: usize) {
     let Some(lab) = cluster_of(1, 1) else { return };
     let machine = lab.machine(0);
@@ -106,12 +109,9 @@ fn compare(builder: &Builder, seed: u64, edits: usize) {
     let mut before = result_of(machine, "fresh");
 
     let mut rng = SimRng::new(seed, "build edits");
-    let mut unedited: Vec<usize> = Vec::new();
+    let mut unedited = Vec::from_iter(0..PLACES.len());
     let mut has_used_cache = false;
     for number in 1..=edits {
-        if unedited.is_empty() {
-            unedited.extend(0..PLACES.len());
-        }
         let place = unedited.swap_remove(rng.below(unedited.len() as u64) as usize);
         values[place] = (values[place] + rng.below(2)) % 3 + 1;
         write(&project, server.as_ref(), &values, has_here_documents);
@@ -135,10 +135,8 @@ fn a_few_edits_give_the_same_image_with_the_cache_and_without() {
 #[ignore = "it takes many minutes; make verify runs it"]
 fn seeded_edits_give_the_same_image_with_the_cache_and_without_on_each_builder() {
     let Some(all) = builders::all() else { return };
-    let first = setting("RIALTO_BUILD_SEED").unwrap_or(1);
+    let seed = setting("RIALTO_BUILD_SEED").unwrap_or(1);
     for builder in &all {
-        for seed in first..first + 2 {
-            compare(builder, seed, PLACES.len() + 2);
-        }
+        compare(builder, seed, PLACES.len());
     }
 }
