@@ -272,6 +272,8 @@ impl Importer {
         images.relieve(manifest.bytes().saturating_mul(2))?;
         let lease = images.lease(&[Digest::of(&bytes)], &manifest, Some(&config));
         for digest in manifest.blobs().map(|blob| &blob.digest).collect::<BTreeSet<_>>() {
+            // Unpacking syncs the disk only if it adds a layer.
+            File::open(self.place(digest))?.sync_all()?;
             fs::rename(self.place(digest), images.blob_file(digest))?;
         }
         // Importing an image again replaces its damaged layers.
