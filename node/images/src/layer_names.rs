@@ -84,17 +84,13 @@ impl Images {
     }
 
     /// Returns the name of the directory that holds each layer in either layout, lowest first. The names follow from
-    /// the claimed diff IDs, so they tell what to check for damage, but not what a task may use.
+    /// the claimed diff IDs, which must be checked before a task uses them.
     pub(super) fn layer_names(&self, ids: &[Digest]) -> Vec<String> {
+        // A conversion that failed leaves unfinished directories. They must not hide those of layout 1.
         let choose = |names: Names| {
-            if self.has_dir(&names.dependent) { names.dependent } else { self.name_in_layout_1(names) }
+            if self.has_layer(&names.dependent) { names.dependent } else { self.name_in_layout_1(names) }
         };
         Names::all(ids).into_iter().map(choose).collect()
-    }
-
-    /// Returns the names that layout 1 gave to an image's layers, lowest first.
-    pub(super) fn names_in_layout_1(&self, layers: &[ImageLayer]) -> Vec<String> {
-        layers.iter().map(|layer| self.name_in_layout_1(layer.names.clone())).collect()
     }
 
     /// Returns the directories that a named image keeps. It gives up those of layout 1 once it is converted.

@@ -6,8 +6,9 @@
 
 use std::fs::File;
 use std::io::{self, Read};
+use std::sync::PoisonError;
 
-use super::blob::Hashing;
+use super::blob::{Digest, Hashing};
 use super::layer_names::ImageLayer;
 use super::manifest::Manifest;
 use super::unpack::decompressed;
@@ -27,15 +28,16 @@ impl Images {
             return Ok(names);
         }
 
-        let old_names = self.names_in_layout_1(layers);
-        let lacks_record = layers.iter().any(|layer| self.record(&layer.blob).is_none());
-        if !lacks_record || !old_names.iter().all(|name| self.has_layer(name)) {
+        let ids: Vec<Digest> = layers.iter().map(|layer| layer.id.clone()).collect();
+        let old_names = self.layer_names(&ids);
+        if !old_names.iter().all(|name| self.has_layer(name)) {
             return self.unpack_all(layers);
         }
 
         // The image ran before the upgrade. A full disk, a lost blob or the size limit must not stop it now.
         let is_short = self.is_short_of(manifest.bytes().saturating_mul(UNPACKED_FACTOR))?;
-        if is_short && self.has_true_diff_ids(layers) {
+        let lacks_record = layers.iter().any(|layer| self.record(&layer.blob).is_none());
+        if is_short && lacks_record && self.has_true_diff_ids(layers) {
             return Ok(old_names);
         }
         match self.unpack_all(layers) {
@@ -59,10 +61,23 @@ impl Images {
     }
 
     fn hashes_to_diff_id(&self, layer: &ImageLayer) -> Result<bool, ImageError> {
+        // A large blob takes minutes, so only the first task reads it, and the others wait for the result.
+        let mutex = self.layer_mutex(&layer.blob.hex());
+        let _guard = mutex.lock().unwrap_or_else(PoisonError::into_inner);
+        let confirmed = || self.0.confirmed_diff_ids.lock().unwrap_or_else(PoisonError::into_inner);
+        if confirmed().get(&layer.blob) == Some(&layer.id) {
+            return Ok(true);
+        }
+
         let packed = File::open(self.blob_file(&layer.blob))?;
         let mut stream = decompressed(packed)?.take(self.0.bounds.0.max(IMAGE_BYTES_MAX));
         let mut seen = Hashing::new(io::sink());
         io::copy(&mut stream, &mut seen)?;
-        Ok(seen.digest() == layer.id)
+        if seen.digest() != layer.id {
+            return Ok(false);
+        }
+
+        confirmed().insert(layer.blob.clone(), layer.id.clone());
+        Ok(true)
     }
 }

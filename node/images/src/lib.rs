@@ -235,6 +235,8 @@ struct Store {
     unpacking: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
     /// The start of the last successful verification of each unpacked layer.
     verified: Mutex<BTreeMap<String, Instant>>,
+    /// The diff ID of each blob of layout 1 that was checked but not converted.
+    confirmed_diff_ids: Mutex<BTreeMap<Digest, Digest>>,
     /// Notified when a read finds a damaged file.
     damage: Notify,
     /// The pulls in progress, by image name. A second pull of a name waits for the first.
@@ -306,6 +308,7 @@ impl Images {
             bounds: (bytes_max.unwrap_or(IMAGE_BYTES_MAX).min(u64::MAX / 2), entries_max.unwrap_or(ENTRIES_MAX)),
             unpacking: Mutex::default(),
             verified: Mutex::default(),
+            confirmed_diff_ids: Mutex::default(),
             damage: Notify::new(),
             pulling: Mutex::default(),
             downloads: Mutex::default(),

@@ -249,6 +249,60 @@ fn an_image_that_cannot_be_converted_keeps_its_released_layers() {
     assert_eq!(dirs(&open(data.path(), ROOMY), "shop:1000")[0], shared);
 }
 
+#[test]
+fn a_failed_conversion_leaves_the_image_usable() {
+    if !require_root() {
+        return;
+    }
+    let data = tempfile::tempdir_in("/dev/shm").unwrap();
+    let shared = released_store(data.path());
+    let base = owned_by(1000)[0].clone();
+    fs::remove_file(data.path().join(STORE).join("blobs/sha256").join(hex(&pack(0, &base)))).unwrap();
+
+    // The other thread of a conversion has unpacked the top layer, which cannot be finalized without the base.
+    let images = open(data.path(), ROOMY);
+    let chain = hex(format!("sha256:{} sha256:{}", hex(&base), hex(&owned_by(1000)[1])).as_bytes());
+    let unfinished = hex(format!("layout 2 sha256:{chain}").as_bytes());
+    fs::write(data.path().join(STORE).join("unsettled").join(&unfinished[..32]), b"data").unwrap();
+    fs::create_dir(data.path().join(STORE).join("layers").join(&unfinished[..32])).unwrap();
+
+    for _ in 0..2 {
+        assert_eq!(dirs(&images, "shop:1000")[0], shared);
+    }
+}
+
+#[test]
+fn a_lost_blob_does_not_stop_an_image_whose_blobs_all_have_records() {
+    if !require_root() {
+        return;
+    }
+    let data = tempfile::tempdir_in("/dev/shm").unwrap();
+    let shared = released_store(data.path());
+    let images = open(data.path(), ROOMY);
+    import(&images, "base", &owned_by(1000)[..1]);
+    assert_eq!(owner_of_data(&images, "shop:2000"), 2000);
+
+    fs::remove_file(data.path().join(STORE).join("blobs/sha256").join(hex(&pack(1, &owned_by(1000)[1])))).unwrap();
+    assert_eq!(dirs(&images, "shop:1000")[0], shared);
+}
+
+#[test]
+fn on_a_full_disk_only_the_first_task_reads_the_blobs() {
+    if !require_root() {
+        return;
+    }
+    let data = tempfile::tempdir_in("/dev/shm").unwrap();
+    let shared = released_store(data.path());
+    let images = open(data.path(), FULL);
+    assert_eq!(dirs(&images, "shop:1000")[0], shared);
+
+    // A read would find the damage and delete the blob.
+    let blob = data.path().join(STORE).join("blobs/sha256").join(hex(&pack(1, &owned_by(1000)[1])));
+    fs::write(&blob, b"damaged").unwrap();
+    assert_eq!(dirs(&images, "shop:1000")[0], shared);
+    assert!(blob.exists());
+}
+
 #[tokio::test]
 async fn a_damaged_layer_of_the_released_layout_is_repaired() {
     if !require_root() {
