@@ -47,6 +47,11 @@ impl ImageLayer {
         if self.is_dependent(record) { &self.names.dependent } else { &self.names.own }
     }
 
+    /// Returns the name that the directory has unless the layer is dependent.
+    pub fn own_name(&self) -> &str {
+        &self.names.own
+    }
+
     pub fn is_dependent(&self, record: &Record) -> bool {
         record.has_lower_links || (self.inherits && record.has_implied_dirs)
     }

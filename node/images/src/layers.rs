@@ -113,6 +113,9 @@ impl Images {
         // The directory's name is not known yet, so the threads take turns by blob.
         let mutex = self.layer_mutex(&layer.blob.hex());
         let _guard = mutex.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.record(&layer.blob).is_none() && self.has_dir(layer.own_name()) {
+            self.examine(layer)?;
+        }
         if self.unpacked_name(layer).is_some() {
             return Ok(());
         }
@@ -124,6 +127,18 @@ impl Images {
             Some(unpacked) => self.add_layer(layer, &root, &unpacked),
             None => Ok(()),
         }
+    }
+
+    /// Records a blob whose content the store may have already. The disk may have no room for a second copy of it.
+    fn examine(&self, layer: &ImageLayer) -> Result<(), ImageError> {
+        let incoming = self.incoming()?;
+        let packed = File::open(self.blob_file(&layer.blob))?;
+
+        // It has a budget of its own, because the layer may still have to be unpacked.
+        if let Some(unpacked) = unpack::outline(packed, &incoming.path().join("layer"), &self.budget())? {
+            self.record_blob(layer, &unpacked)?;
+        }
+        Ok(())
     }
 
     /// Unpacks a layer that is still downloading. It takes a mutex only at the end, because a download can stall.
@@ -144,8 +159,8 @@ impl Images {
         self.add_layer(layer, &root, &unpacked)
     }
 
-    /// Verifies an unpacked layer and records its blob. Moves it into the store, unless that has the layer already.
-    fn add_layer(&self, layer: &ImageLayer, root: &Path, unpacked: &Unpacked) -> Result<(), ImageError> {
+    /// Verifies a layer's diff ID and records its blob.
+    fn record_blob(&self, layer: &ImageLayer, unpacked: &Unpacked) -> Result<Record, ImageError> {
         let ImageLayer { blob, id, .. } = layer;
         let found = &unpacked.digest;
         if found != id {
@@ -160,6 +175,12 @@ impl Images {
             has_lower_links: unpacked.has_lower_links,
         };
         self.write_record(blob, &record)?;
+        Ok(record)
+    }
+
+    /// Verifies an unpacked layer and moves it into the store, unless that has the layer already.
+    fn add_layer(&self, layer: &ImageLayer, root: &Path, unpacked: &Unpacked) -> Result<(), ImageError> {
+        let record = self.record_blob(layer, unpacked)?;
 
         let name = layer.name(&record);
         let mutex = self.layer_mutex(name);

@@ -1,8 +1,8 @@
 //! Converts the images that releases up to bb2a02a6 unpacked.
 //!
-//! Layout 1 has no records, and a layer in it may carry directory metadata from another image. Such an image is
-//! unpacked again from its stored blobs when a task first needs it. No directory changes in place, because running
-//! tasks may have mounted it.
+//! Layout 1 has no records, and a layer in it may carry directory metadata from another image. When a task first
+//! needs such an image, its blobs get records and its dependent layers are unpacked again. No directory changes in
+//! place, because running tasks may have mounted it.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -36,8 +36,7 @@ impl Images {
 
         // The image ran before the upgrade. A full disk, a lost blob or the size limit must not stop it now.
         let is_short = self.is_short_of(manifest.bytes().saturating_mul(UNPACKED_FACTOR))?;
-        let lacks_record = layers.iter().any(|layer| self.record(&layer.blob).is_none());
-        if is_short && lacks_record && self.has_true_diff_ids(layers) {
+        if is_short && self.has_true_diff_ids(layers) {
             return Ok(old_names);
         }
         match self.unpack_all(layers) {

@@ -121,12 +121,35 @@ pub fn layer(
     below: Option<&[PathBuf]>,
     budget: &Budget,
 ) -> Result<Option<Unpacked>, ImageError> {
+    extract(packed, root, below, budget, true)
+}
+
+/// Like [`layer`] without lower layers, but leaves the files empty. The result is the same, in little disk space.
+pub fn outline(packed: impl Read, root: &Path, budget: &Budget) -> Result<Option<Unpacked>, ImageError> {
+    extract(packed, root, None, budget, false)
+}
+
+fn extract(
+    packed: impl Read,
+    root: &Path,
+    below: Option<&[PathBuf]>,
+    budget: &Budget,
+    writes_content: bool,
+) -> Result<Option<Unpacked>, ImageError> {
     fs::create_dir(root)?;
     let copies = LinkCopies::new(root, below.unwrap_or_default());
     let root = File::open(root)?.into();
     let buffer = RefCell::new(vec![0; BUFFER_BYTES]);
-    let layer =
-        Layer { root, budget, below, copies, needs_below: Cell::new(false), implied: RefCell::default(), buffer };
+    let layer = Layer {
+        root,
+        budget,
+        below,
+        copies,
+        writes_content,
+        needs_below: Cell::new(false),
+        implied: RefCell::default(),
+        buffer,
+    };
     fchmod(&layer.root, Mode::from_bits_truncate(0o755)).map_err(io::Error::from)?;
     let stream = Metered { inner: decompressed(packed)?, budget };
     // Buffer the stream: the `tar` crate reads headers 512 bytes at a time.
@@ -220,6 +243,7 @@ struct Layer<'a> {
     budget: &'a Budget,
     below: Option<&'a [PathBuf]>,
     copies: LinkCopies<'a>,
+    writes_content: bool,
     /// Set when a hard link's target is not in this layer and `below` is unknown.
     needs_below: Cell<bool>,
     /// Directories that were created only as parents of other entries.
@@ -367,6 +391,10 @@ impl Layer<'_> {
 
     /// Writes a file's content in larger pieces than `io::copy` does.
     fn copy(&self, content: &mut dyn Read, file: &mut File) -> io::Result<()> {
+        if !self.writes_content {
+            return io::copy(content, &mut io::sink()).map(drop);
+        }
+
         let mut buffer = self.buffer.borrow_mut();
         let mut writeback = Writeback::default();
         loop {
@@ -542,4 +570,34 @@ fn set_xattr(dir: &OwnedFd, name: Option<&OsStr>, attribute: &str, value: &[u8])
     let result = unsafe { set(path.as_ptr(), attribute.as_ptr(), value.as_ptr().cast(), value.len(), 0) };
     Errno::result(result)?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    #[test]
+    fn an_outline_has_the_result_of_unpacking_but_no_content() {
+        let dir = tempfile::tempdir().unwrap();
+        let own = fs::metadata(dir.path()).unwrap();
+        let mut header = tar::Header::new_gnu();
+        header.set_size(4);
+        header.set_mode(0o644);
+        header.set_uid(own.uid().into());
+        header.set_gid(own.gid().into());
+        let mut archive = tar::Builder::new(Vec::new());
+        archive.append_data(&mut header, "data/seed", &b"seed"[..]).unwrap();
+        let archive = archive.into_inner().unwrap();
+
+        let budget = Budget::new(1 << 20, 100);
+        let whole = layer(&archive[..], &dir.path().join("whole"), None, &budget).unwrap().unwrap();
+        let empty = outline(&archive[..], &dir.path().join("empty"), &budget).unwrap().unwrap();
+
+        let facts = |unpacked: Unpacked| (unpacked.digest, unpacked.implied, unpacked.bytes, unpacked.entries);
+        assert_eq!(facts(empty), facts(whole));
+        assert_eq!(fs::read(dir.path().join("whole/data/seed")).unwrap(), b"seed");
+        assert_eq!(fs::read(dir.path().join("empty/data/seed")).unwrap(), b"");
+    }
 }
