@@ -1,13 +1,14 @@
 //! Converts the images that releases up to bb2a02a6 unpacked.
 //!
-//! Layout 1 has no records, and a layer in it may carry directory metadata from another image. Such an image is
-//! unpacked again from its stored blobs when a task first needs it. No directory changes in place, because running
-//! tasks may have mounted it.
+//! Layout 1 has no records, and a layer in it may carry directory metadata from another image. When a task first
+//! needs such an image, its blobs get records and its dependent layers are unpacked again. No directory changes in
+//! place, because running tasks may have mounted it.
 
 use std::fs::File;
 use std::io::{self, Read};
+use std::sync::PoisonError;
 
-use super::blob::Hashing;
+use super::blob::{Digest, Hashing};
 use super::layer_names::ImageLayer;
 use super::manifest::Manifest;
 use super::unpack::decompressed;
@@ -27,9 +28,9 @@ impl Images {
             return Ok(names);
         }
 
-        let old_names = self.names_in_layout_1(layers);
-        let lacks_record = layers.iter().any(|layer| self.record(&layer.blob).is_none());
-        if !lacks_record || !old_names.iter().all(|name| self.has_layer(name)) {
+        let ids: Vec<Digest> = layers.iter().map(|layer| layer.id.clone()).collect();
+        let old_names = self.layer_names(&ids);
+        if !old_names.iter().all(|name| self.has_layer(name)) {
             return self.unpack_all(layers);
         }
 
@@ -59,10 +60,23 @@ impl Images {
     }
 
     fn hashes_to_diff_id(&self, layer: &ImageLayer) -> Result<bool, ImageError> {
+        // A large blob takes minutes, so only the first task reads it, and the others wait for the result.
+        let mutex = self.layer_mutex(&layer.blob.hex());
+        let _guard = mutex.lock().unwrap_or_else(PoisonError::into_inner);
+        let confirmed = || self.0.confirmed_diff_ids.lock().unwrap_or_else(PoisonError::into_inner);
+        if confirmed().get(&layer.blob) == Some(&layer.id) {
+            return Ok(true);
+        }
+
         let packed = File::open(self.blob_file(&layer.blob))?;
         let mut stream = decompressed(packed)?.take(self.0.bounds.0.max(IMAGE_BYTES_MAX));
         let mut seen = Hashing::new(io::sink());
         io::copy(&mut stream, &mut seen)?;
-        Ok(seen.digest() == layer.id)
+        if seen.digest() != layer.id {
+            return Ok(false);
+        }
+
+        confirmed().insert(layer.blob.clone(), layer.id.clone());
+        Ok(true)
     }
 }
