@@ -77,9 +77,9 @@ impl Repository {
     }
 
     /// Makes the later steps use the highest tag that matches a pattern. Returns that tag's commit.
-    async fn select_tag(&mut self, pattern: String) -> Result<String, String> {
+    async fn select_tag(&mut self, pattern: String, current: Option<String>) -> Result<String, String> {
         let listing = self.read(self.exec("tags", "", Vec::new()), TAGS_BYTES_MAX).await?;
-        let selected = spawn_blocking(move || parse_tags(&listing, &pattern)).await;
+        let selected = spawn_blocking(move || parse_tags(&listing, &pattern, current.as_deref())).await;
         let (tag, commit) = selected.map_err(|error| error.to_string())??;
 
         self.environment.retain(|variable| !variable.starts_with("TAG="));
@@ -110,8 +110,14 @@ fn reworded(problem: &Problem) -> String {
     sentence(problem).replace("fatal: ", "").replace("terminal prompts disabled", "it needs credentials from --secret")
 }
 
-/// Returns `None` if the source is at the commit `known`.
-pub async fn fetch(task: &Arc<GitTask>, spec: SourceSpec, known: Option<&str>) -> Result<Option<Fetched>, String> {
+/// Returns `None` if the source is at the commit `known`. `current` is the commit that its pattern of tags
+/// has selected before.
+pub async fn fetch(
+    task: &Arc<GitTask>,
+    spec: SourceSpec,
+    known: Option<&str>,
+    current: Option<String>,
+) -> Result<Option<Fetched>, String> {
     let _turn = task.turn().await.map_err(|problem| sentence(&problem))?;
     let mut secret = None;
     if let Some(name) = &spec.secret {
@@ -121,11 +127,8 @@ pub async fn fetch(task: &Arc<GitTask>, spec: SourceSpec, known: Option<&str>) -
     let environment = variables(&spec, secret.as_deref())?;
     let mut clone = Repository { task: task.clone(), directory: None, environment, _turn };
 
-    // A pinned commit overrides the tag.
-    if spec.commit.is_none()
-        && let Some(pattern) = spec.tag.clone().filter(|tag| tag.contains(['*', '?']))
-    {
-        let commit = clone.select_tag(pattern).await?;
+    if let Some(pattern) = spec.tag_pattern() {
+        let commit = clone.select_tag(pattern.to_owned(), current).await?;
         if known == Some(commit.as_str()) {
             return Ok(None);
         }
@@ -177,7 +180,7 @@ fn token_user(url: &str) -> &'static str {
 }
 
 /// Reads the output of the step `tags`. Returns the highest tag that matches, and its commit.
-fn parse_tags(listing: &[u8], pattern: &str) -> Result<(String, String), String> {
+fn parse_tags(listing: &[u8], pattern: &str, current: Option<&str>) -> Result<(String, String), String> {
     if listing.len() > TAGS_BYTES_MAX {
         return Err(format!("the repository has too many tags like {pattern}; use a narrower pattern"));
     }
@@ -185,7 +188,10 @@ fn parse_tags(listing: &[u8], pattern: &str) -> Result<(String, String), String>
     let tags: BTreeMap<&str, &str> =
         listing.lines().filter_map(|line| line.split_once("\trefs/tags/")).map(|(id, name)| (name, id)).collect();
 
-    let tag = highest_tag(pattern, tags.keys().copied()).ok_or_else(|| {
+    let at_current = tags.iter().filter(|(_, id)| Some(**id) == current);
+    let current_tags: Vec<&str> = at_current.map(|(name, _)| name.trim_end_matches("^{}")).collect();
+
+    let tag = highest_tag(pattern, tags.keys().copied(), &current_tags).ok_or_else(|| {
         format!("the repository has no tag {pattern}; a wildcard matches only versions, and skips pre-releases")
     })?;
     // An annotated tag has a second line, with the commit to which it points.
@@ -237,10 +243,11 @@ mod tests {
     #[test]
     fn the_highest_tag_comes_with_its_commit() {
         let listing = b"a\trefs/tags/v1.0\nb\trefs/tags/v2.0\nc\trefs/tags/v2.0^{}\nd\trefs/tags/v3.0-0\n";
-        assert_eq!(parse_tags(listing, "v*"), Ok(("v2.0".into(), "c".into())));
-        assert_eq!(parse_tags(listing, "v1.*"), Ok(("v1.0".into(), "a".into())));
-        assert!(parse_tags(listing, "v3.*").unwrap_err().contains("no tag v3.*"));
-        assert!(parse_tags(&vec![b'\n'; TAGS_BYTES_MAX + 1], "v*").unwrap_err().contains("too many"));
+        assert_eq!(parse_tags(listing, "v*", None), Ok(("v2.0".into(), "c".into())));
+        assert_eq!(parse_tags(listing, "v*", Some("d")), Ok(("v3.0-0".into(), "d".into())));
+        assert_eq!(parse_tags(listing, "v1.*", None), Ok(("v1.0".into(), "a".into())));
+        assert!(parse_tags(listing, "v3.*", None).unwrap_err().contains("no tag v3.*"));
+        assert!(parse_tags(&vec![b'\n'; TAGS_BYTES_MAX + 1], "v*", None).unwrap_err().contains("too many"));
     }
 
     #[test]

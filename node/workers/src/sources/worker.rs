@@ -134,7 +134,8 @@ impl Driver {
                 Action::Poll { spec, known } => {
                     // The earlier checkout holds one of the task's turns.
                     drop((fetched.take(), prepared.take()));
-                    let result = git::fetch(&self.git, *spec, known.as_deref()).await.map(|found| {
+                    let current = follower.selected_by(&spec);
+                    let result = git::fetch(&self.git, *spec, known.as_deref(), current).await.map(|found| {
                         fetched = found;
                         fetched.as_ref().map(|fetched| fetched.commit.clone())
                     });

@@ -134,6 +134,14 @@ impl Follower {
         self.files == Files::Preparing
     }
 
+    /// The latest commit, unless something other than the pattern of tags in `spec` has selected it.
+    #[doc(hidden)]
+    pub fn selected_by(&self, spec: &SourceSpec) -> Option<String> {
+        let head = self.expected.as_ref()?.head.as_ref()?;
+        let is_same = head.pattern.is_none() || head.pattern.as_deref() == spec.tag_pattern();
+        is_same.then(|| head.commit.id.clone())
+    }
+
     /// The input of [`Action::Deploy`].
     pub fn previous(&self) -> Previous {
         let release = self.expected.as_ref().and_then(|status| status.release.as_ref());
@@ -306,7 +314,8 @@ impl Follower {
         let same = status.head.as_ref().filter(|head| head.commit.id == commit.id && head.edition == self.edition);
         let tries_left = same.map_or(TRIES_MAX, |head| head.tries_left);
         let waiting = same.and_then(|head| head.waiting.clone());
-        status.head = Some(Head { commit, edition: self.edition, stage: Stage::Pending, tries_left, waiting });
+        let pattern = Some(scene.spec.tag_pattern().unwrap_or_default().to_owned());
+        status.head = Some(Head { commit, edition: self.edition, stage: Stage::Pending, tries_left, waiting, pattern });
         (status.changes, self.files) = (scene.changes.own_count(), Files::Ready);
     }
 

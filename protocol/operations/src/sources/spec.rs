@@ -150,6 +150,12 @@ impl SourceSpec {
         self.path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/")
     }
 
+    /// The tag, if it has a wildcard and no pinned commit overrides it.
+    #[doc(hidden)]
+    pub fn tag_pattern(&self) -> Option<&str> {
+        self.tag.as_deref().filter(|tag| self.commit.is_none() && tag.contains(['*', '?']))
+    }
+
     /// An earlier acceptance does not cover the damage that other settings may cause.
     pub fn replace(&mut self, mut new: Self) {
         self.paused = new.paused;

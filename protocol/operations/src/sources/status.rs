@@ -94,6 +94,9 @@ pub(super) struct Head {
     /// Since when the commit waits for an image, a busy peer or a restore, in ms since the Unix epoch, and the reason.
     #[serde(default)]
     pub waiting: Option<(u64, String)>,
+    /// The pattern of tags that has selected the commit, or nothing. `None` if an earlier release has fetched it.
+    #[serde(default)]
+    pub pattern: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

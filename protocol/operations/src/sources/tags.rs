@@ -6,17 +6,22 @@
 /// The most digits of a version without dots. A longer number is a date or a counter.
 const BARE_DIGITS_MAX: usize = 3;
 
-/// The highest version among the tags that match a pattern with `*` or `?`.
+/// The highest version among the tags that match a pattern with `*` or `?`. `current` has the tags of the commit that
+/// this pattern has selected before.
 #[doc(hidden)]
-pub fn highest_tag<'a>(pattern: &str, tags: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let mut matching: Vec<Tag<'a>> = tags.into_iter().filter_map(|name| Tag::matching(pattern, name)).collect();
+pub fn highest_tag<'a>(pattern: &str, tags: impl IntoIterator<Item = &'a str>, current: &[&str]) -> Option<&'a str> {
+    let matching: Vec<Tag<'a>> = tags.into_iter().filter_map(|name| Tag::matching(pattern, name)).collect();
 
     // A tag such as 20240115 would otherwise outrank every release.
-    if matching.iter().any(Tag::is_dotted) {
-        matching.retain(|tag| tag.is_dotted() || numbers(tag.release).all(|digits| digits.len() <= BARE_DIGITS_MAX));
-    }
+    let has_dots = matching.iter().any(|tag| tag.is_dotted() && !tag.is_unwanted);
+    let is_skipped = |tag: &Tag<'a>| tag.is_unwanted || (has_dots && tag.is_counter());
 
-    matching.into_iter().max_by_key(Tag::precedence).map(|tag| tag.name)
+    // Earlier releases skipped neither kind. A source that is at such a tag must not fall back to an older version.
+    let own: Vec<&Tag<'a>> = matching.iter().filter(|tag| current.contains(&tag.name)).collect();
+    let takes_all = !own.is_empty() && own.into_iter().all(is_skipped);
+
+    let candidates = matching.into_iter().filter(|tag| takes_all || !is_skipped(tag));
+    candidates.max_by_key(Tag::precedence).map(|tag| tag.name)
 }
 
 struct Tag<'a> {
@@ -24,6 +29,8 @@ struct Tag<'a> {
     /// The name without its pre-release and its build metadata.
     release: &'a str,
     pre_release: Option<&'a str>,
+    /// Whether it is a pre-release of mere numbers, such as `v3.0.0-0`, whose hyphen the pattern lacks.
+    is_unwanted: bool,
 }
 
 /// The fields are in the order in which they decide.
@@ -57,17 +64,24 @@ impl<'a> Tag<'a> {
         }
 
         let text = if pattern.contains('+') { name.as_bytes() } else { version.as_bytes() };
-        let is_wild = |at: usize| match text[at] {
-            _ if at == release.len() => false,
-            byte if at > release.len() => is_label(byte),
-            b'v' => text.get(at + 1).is_some_and(u8::is_ascii_digit),
-            byte => byte.is_ascii_digit() || matches!(byte, b'.' | b'_' | b'-'),
+        let matches_with_release_end = |end: usize| {
+            is_match(pattern, text, |at: usize| match text[at] {
+                _ if at == end => false,
+                byte if at > end => is_label(byte),
+                b'v' => text.get(at + 1).is_some_and(u8::is_ascii_digit),
+                byte => byte.is_ascii_digit() || matches!(byte, b'.' | b'_' | b'-'),
+            })
         };
-        if !is_match(pattern, text, is_wild) {
+        let is_unwanted = !matches_with_release_end(release.len());
+        if is_unwanted && !matches_with_release_end(version.len()) {
             return None;
         }
 
-        Some(Self { name, release, pre_release: hyphen.map(|at| &version[at + 1..]) })
+        Some(Self { name, release, pre_release: hyphen.map(|at| &version[at + 1..]), is_unwanted })
+    }
+
+    fn is_counter(&self) -> bool {
+        !self.is_dotted() && numbers(self.release).any(|digits| digits.len() > BARE_DIGITS_MAX)
     }
 
     fn is_dotted(&self) -> bool {
@@ -118,13 +132,22 @@ fn is_label(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-')
 }
 
-/// The position of the first hyphen that follows numbers with dots. The hyphens of a date follow none.
+/// Whether numbers with dots are a date, such as `2024.1.15` or `24.01.15`. No semantic version has a leading zero.
+fn is_date(dotted: &str) -> bool {
+    let starts_with_year = numbers(dotted).next().is_some_and(|digits| digits.len() > BARE_DIGITS_MAX);
+    let is_padded = numbers(dotted).any(|digits| digits.len() > 1 && digits.starts_with('0'));
+    is_padded || (starts_with_year && numbers(dotted).all(|digits| digits != "0"))
+}
+
+/// The position of the first hyphen that follows numbers with dots. The hyphens of a date follow none, and a number
+/// after a date counts that day's releases.
 fn pre_release_hyphen(version: &str, prefix_bytes: usize) -> Option<usize> {
     version.match_indices('-').map(|(at, _)| at).find(|&at| {
         let before = version[..at].rsplit(|c: char| !c.is_ascii_digit() && c != '.').next().unwrap_or_default();
         // Before the first wildcard, two numbers are part of a name, as in `python3.12-v*`.
         let parts_min = if at < prefix_bytes { 3 } else { 2 };
-        numbers(before).count() >= parts_min
+        let has_only_numbers_after = version[at..].bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'_' | b'-'));
+        numbers(before).count() >= parts_min && !(has_only_numbers_after && is_date(before))
     })
 }
 
@@ -161,14 +184,15 @@ mod tests {
             ("v1.0.0-*", "v1.0.0-beta v1.0.0-beta.2 v1.0.0-beta.11 v1.0.0-rc.1+z v1.0.0-rc.2+a"),
             ("v*-rc*", "v1.9-rc3 v2.0-rc2 v2.0.0-rc9 v2.0-rc10"),
             ("release-*", "release-2023-12-31 release-2024-01-09 release-2024-01-15"),
+            ("*", "24.01.15 24.01.15-2 2024.01.15 2024.01.15-2 2024.01.15-10 2024.11.15 2024.11.15-1"),
             ("build-*", "build-999 build-1000"),
             ("api/v1.?.*", "api/v1.2.9 api/v1.2.10 api/v1.3.0"),
         ] {
             let tags: Vec<&str> = ascending.split(' ').collect();
             for (at, tag) in tags.iter().enumerate() {
                 let lower = tags[..=at].iter().copied();
-                assert_eq!(highest_tag(pattern, lower.clone()), Some(*tag));
-                assert_eq!(highest_tag(pattern, lower.rev()), Some(*tag));
+                assert_eq!(highest_tag(pattern, lower.clone(), &[]), Some(*tag));
+                assert_eq!(highest_tag(pattern, lower.rev(), &[]), Some(*tag));
             }
         }
     }
@@ -182,10 +206,25 @@ mod tests {
             ("v*+linux", "v1.0.0+linux v2.0.0+mac", Some("v1.0.0+linux")),
             ("*", "v1.0.0 latest 20240115 2024-01-15 é1", Some("v1.0.0")),
             ("python3.12-v*", "python3.12-v1.0.0 python3.12-v2.0.0-1", Some("python3.12-v1.0.0")),
+            ("*", "2023.1.0 2024.1.0-0 2024.01.15-rc1", Some("2023.1.0")),
             ("v1.*", "v1.2.0 v10.0.0", Some("v1.2.0")),
             ("v*", "v v. v1.0.0-0", None),
         ] {
-            assert_eq!(highest_tag(pattern, tags.split(' ')), expected, "{pattern} among {tags}");
+            assert_eq!(highest_tag(pattern, tags.split(' '), &[]), expected, "{pattern} among {tags}");
+        }
+    }
+
+    #[test]
+    fn a_source_at_a_skipped_tag_does_not_fall_back() {
+        for (current, tags, expected) in [
+            ("v1.2.3-1", "v0.1.0 v1.2.3-1 v1.2.3-2 v1.3.0-rc1", "v1.2.3-2"),
+            ("v3.0.0-0", "v2.9.0 v3.0.0-0 v3.0.0", "v3.0.0"),
+            ("v3.0.0 v3.0.0-0", "v3.0.0-0 v3.0.0 v4.0.0-0", "v3.0.0"),
+            ("20240115", "1.0.0 20240115 20240116", "20240116"),
+            ("v1.0.0-rc1", "v0.9.0 v1.0.0-0 v1.0.0-rc1", "v0.9.0"),
+        ] {
+            let current: Vec<&str> = current.split(' ').collect();
+            assert_eq!(highest_tag("*", tags.split(' '), &current), Some(expected), "{tags}");
         }
     }
 }
