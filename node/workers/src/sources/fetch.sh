@@ -12,15 +12,26 @@ fail() {
   exit 1
 }
 
-# Runs git for at most $1 seconds.
-remote() {
+# Runs git for at most $1 seconds. Its errors go to a file.
+attempt() {
   limit=$1
   shift
-  timeout -k 2 "$limit" git "$@" && return
-  case $? in
-    124) fail "git did not finish within $limit s" ;;
-    *) exit 1 ;;
-  esac
+  timeout -k 2 "$limit" git "$@" 2>errors && return
+  [ $? != 124 ] || echo "git did not finish within $limit s" >>errors
+  return 1
+}
+
+# Stops using the proxy if the server answers without it. A proxy that was set up for image pulls often does not reach the
+# local network.
+bypass_proxy() {
+  case $REPO in http://* | https://*) ;; *) return 1 ;; esac
+  [ -n "${HTTP_PROXY-}${HTTPS_PROXY-}${ALL_PROXY-}" ] && [ "${NO_PROXY-}" != '*' ] || return 1
+  NO_PROXY='*' no_proxy='*' timeout -k 2 5 git ls-remote -- "$REPO" HEAD >/dev/null 2>&1 || return 1
+  export NO_PROXY='*' no_proxy='*'
+}
+
+remote() {
+  attempt "$@" || { bypass_proxy && attempt "$@"; } || fail "$(cat errors)"
 }
 
 command -v git >/dev/null || fail "git is not installed; install it on every machine"
@@ -30,6 +41,7 @@ trap 'rm -rf "$HOME"' EXIT
 trap 'exit 1' HUP PIPE TERM
 cd "$HOME"
 export HOME LC_ALL=C GIT_ALLOW_PROTOCOL=http:https:ssh:git GIT_CONFIG_NOSYSTEM=1 GIT_TERMINAL_PROMPT=0
+[ -z "${DIRECT-}" ] || export NO_PROXY='*' no_proxy='*'
 
 if [ -n "${CA-}" ]; then
   printf '%s\n' "$CA" >ca.pem

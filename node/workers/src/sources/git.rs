@@ -124,7 +124,15 @@ pub async fn fetch(
         let value = task.scoped.secrets.read(qualify(task.scoped.namespace(), name)).await;
         secret = Some(value.map_err(|error| error.to_string())?.ok_or_else(|| format!("secret {name} is not set"))?);
     }
-    let environment = variables(&spec, secret.as_deref())?;
+    let mut environment = variables(&spec, secret.as_deref())?;
+
+    // The proxy would reach an address that the namespace's network rules deny.
+    let checked = spec.clone();
+    let is_denied = task.scoped.read(move |view| checked.has_denied_address(view)).await;
+    if is_denied.map_err(|problem| sentence(&problem))? {
+        environment.push("DIRECT=1".into());
+    }
+
     let mut clone = Repository { task: task.clone(), directory: None, environment, _turn };
 
     if let Some(pattern) = spec.tag_pattern() {

@@ -1,6 +1,7 @@
 //! The definition of a source, and its validation.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use rialto_protocol::model::setting::Topic;
@@ -9,7 +10,7 @@ use rialto_protocol::view::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::outbound::is_cluster_name;
+use crate::outbound::{check, is_cluster_name};
 
 /// The maximum length of a URL, a branch, a path or a profile, in bytes.
 const TEXT_BYTES_MAX: usize = 512;
@@ -192,6 +193,21 @@ impl SourceSpec {
         spec.services.get(service).map(|service| spec.networks_of(app, service)).unwrap_or_default()
     }
 
+    /// Whether the URL has an address that the view's namespace may not reach.
+    #[doc(hidden)]
+    pub fn has_denied_address(&self, view: View<'_>) -> bool {
+        self.address().is_some_and(|address| check(&view, view.current_namespace(), address, &[]).is_err())
+    }
+
+    fn address(&self) -> Option<IpAddr> {
+        let authority = self.repo.split_once("://")?.1.split('/').next()?;
+        let host = match authority.strip_prefix('[') {
+            Some(bracketed) => bracketed.split(']').next()?,
+            None => authority.split(':').next()?,
+        };
+        host.parse().ok()
+    }
+
     /// Validates all fields but the name. Returns the invalid field and an error message.
     pub fn fault(&self) -> Option<(&'static str, String)> {
         let transport = match self.transport() {
@@ -289,6 +305,14 @@ mod tests {
 
     fn of(repo: &str) -> SourceSpec {
         SourceSpec { repo: repo.into(), ..SourceSpec::default() }
+    }
+
+    #[test]
+    fn a_url_may_name_its_server_by_address() {
+        let address = |repo: &str| of(repo).address().map(|address| address.to_string());
+        assert_eq!(address("http://192.0.2.1:3000/a:b").as_deref(), Some("192.0.2.1"));
+        assert_eq!(address("https://[fd00::1]/a").as_deref(), Some("fd00::1"));
+        assert_eq!(address("https://git.test/192.0.2.1"), None);
     }
 
     #[test]
