@@ -43,7 +43,11 @@ export function machine({ root, params, signal }) {
         actions: [whatIf, machineActions(row)],
       }),
       row.reason &&
-        notice("warn", `This machine cannot run ${row.state === "no-executor" ? "" : "all "}tasks.`, sentence(row.reason)),
+        notice(
+          "warn",
+          `This machine cannot run ${row.state === "no-executor" ? "" : "all "}tasks.`,
+          sentence(row.reason),
+        ),
       drain(can("cluster") && row.state === "draining" && row.id, (own) => card("Drain", drainEffects(row, own))),
       h("div", { class: "columns" }, card("Details", details(row)), card("Allocation", allocation(row))),
       charts(isUp && `${row.id} ${row.cpu_millis} ${row.memory_bytes}`, (own) => machineCharts(row, own)),
