@@ -27,6 +27,8 @@ use super::{Entry, ImageError, ImageInfo, Images, Incoming, Origin, Reference};
 const FREE_BYTES_MAX: u64 = 10 << 30;
 /// The estimated disk usage of an image, compressed and unpacked together, as a multiple of its compressed size.
 const SIZE_FACTOR: u64 = 4;
+/// The most evicted images whose disk usage is remembered.
+const EVICTED_MAX: usize = 1_000;
 /// A partial download is deleted after this long without progress.
 const PARTIAL_FOR: Duration = Duration::from_secs(86_400);
 
@@ -64,6 +66,8 @@ pub(super) struct Needed {
 pub(super) struct EvictedLast {
     spare_copies: BTreeSet<String>,
     last_good: BTreeSet<String>,
+    /// By digest, the disk space that the eviction of an image has freed.
+    freed_bytes: BTreeMap<String, u64>,
 }
 
 /// What an image that can be pulled again is kept for, in the order of eviction.
@@ -178,6 +182,23 @@ impl Images {
         self.0.evicted_last.lock().unwrap_or_else(PoisonError::into_inner).last_good = digests;
     }
 
+    /// The packed size to assume for a spare copy. An image that unpacks to more than the estimate counts as larger once
+    /// it has been evicted, or it would be fetched and evicted for ever.
+    #[doc(hidden)]
+    pub fn size_of_spare(&self, digest: &str, packed_bytes: u64) -> u64 {
+        let last = self.0.evicted_last.lock().unwrap_or_else(PoisonError::into_inner);
+        let freed_bytes = last.freed_bytes.get(digest).copied().unwrap_or(0);
+        packed_bytes.max(freed_bytes / SIZE_FACTOR)
+    }
+
+    fn note_eviction(&self, digest: &str, freed_bytes: u64) {
+        let mut last = self.0.evicted_last.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.freed_bytes.len() >= EVICTED_MAX {
+            last.freed_bytes.pop_first();
+        }
+        last.freed_bytes.insert(digest.into(), freed_bytes);
+    }
+
     /// Whether a spare copy of this packed size fits without an eviction.
     #[doc(hidden)]
     pub fn has_room_for_spare(&self, bytes: u64) -> io::Result<bool> {
@@ -234,8 +255,10 @@ impl Images {
                 break;
             }
             self.drop_name(&info.name)?;
+            let swept = self.sweep(Duration::ZERO)?;
+            self.note_eviction(&info.digest, swept.bytes);
             freed.images.push(info);
-            freed = freed.and(self.sweep(Duration::ZERO)?);
+            freed = freed.and(swept);
         }
         let (images, bytes) = (freed.images.len(), freed.bytes);
         tracing::info!(images, bytes, "disk space is low; evicted unused image data");
@@ -477,6 +500,16 @@ mod tests {
 
         let evicted: Vec<String> = images.relieve(0).unwrap().images.into_iter().map(|info| info.name).collect();
         assert_eq!(evicted, ["unused", "spare", "good"]);
+    }
+
+    #[test]
+    fn an_evicted_copy_returns_only_with_room_for_its_true_size() {
+        let data = tempfile::tempdir().unwrap();
+        let images = Images::open(data.path()).unwrap();
+        images.note_eviction("sparse", 1_000);
+
+        assert!(room_for_spare(images.size_of_spare("sparse", 10)) > 1_000);
+        assert_eq!(images.size_of_spare("other", 10), 10);
     }
 
     #[test]

@@ -196,7 +196,8 @@ async fn fetch_spare(
         }
     }
 
-    if !make_room_for_spare(retention, store, spare.bytes).await? {
+    let bytes = store.size_of_spare(&spare.build.digest, spare.bytes);
+    if !make_room_for_spare(retention, store, bytes).await? {
         return Err(ImageError::Missing(rialto_node_images::NO_SPACE.into()));
     }
     store.copy_build(spare.build, fetch).await
