@@ -342,13 +342,13 @@ impl View<'_> {
             return None;
         }
 
-        // Other findings cover a lost import, and a task that cannot pull. But no task tries before a schedule is due.
+        // Other findings cover a lost import, and a task that cannot pull.
         let copies = self.reachable_copies(name, digest);
         let holders = peers_of(&copies);
         let known = self.brain.index().copies_of(self.namespace, name).find(|copy| copy.image.digest == digest);
         let is_covered = match known {
             Some(known) => copies.is_empty() && known.is_imported(),
-            None => document.spec.services[service].schedule.is_none() || registry_of(name).is_none(),
+            None => registry_of(name).is_none() || !self.hides_missing_image(document, service, digest),
         };
         if is_covered {
             return None;
@@ -375,6 +375,17 @@ impl View<'_> {
         let text = |service: &str| format!("{who} the image {name} of {service}, so {user} may not find it");
         let finding = of_service(Finding::SINGLE_IMAGE_COPY, &document.app, service, text);
         Some(if holders.is_empty() { finding.cured_by(self.cure_by_pull(name, digest)) } else { finding })
+    }
+
+    /// Whether a service works although no machine has its image: its schedule is not due, or a rollout has yet to
+    /// replace its tasks. A failover would start the new revision.
+    fn hides_missing_image(&self, document: &Document, service: &str, digest: &str) -> bool {
+        let slots = self.brain.index().slots(&document.app, service);
+        let mut entries = slots.into_iter().flat_map(|slots| slots.values()).flatten();
+        let runs_other_image = entries.any(|entry| {
+            !entry.claim.state.has_ended() && entry.claim.image_digest.as_deref().is_some_and(|other| other != digest)
+        });
+        runs_other_image || document.spec.services[service].schedule.is_some()
     }
 
     /// Warnings about the services whose last good image no reachable machine has. `earlier` is of this namespace.

@@ -11,6 +11,7 @@ use rialto_protocol::view::{ImageBuild, RevisionImages, SpareCopy};
 use rialto_sim::World;
 use rialto_sim::duties::images::{digest, record_of, record_of_pulled};
 use rialto_sim::foresee::{WhatIf, foresee};
+use rialto_sim::preparation::outage_suffix;
 use rialto_sim::test_cluster::{TestCluster, service};
 
 fn accepts(cluster: &mut TestCluster, at: usize, request: Request) -> bool {
@@ -308,6 +309,23 @@ fn a_scheduled_job_without_any_copy_is_a_finding_and_one_holder_keeps_its_image(
     assert!(!lacks_second_copy(&cluster, 0));
     let keeps = |at: &usize| cluster.view(*at).image_survey().unwrap().spares.kept.contains(&digest(1));
     assert_eq!((0..5).filter(keeps).count(), 1);
+}
+
+#[test]
+fn a_rollout_that_cannot_pull_its_image_is_a_finding() {
+    let mut cluster = stores(&["amd64", "amd64"]);
+    deploy_pulled(&mut cluster, 1);
+    record_pulled(&mut cluster, 1, 1, true);
+    cluster.run(30_000);
+    assert!(!lacks_second_copy(&cluster, 0));
+
+    let mut spec = AppSpec::clone(&cluster.view(0).app_spec("shop").unwrap());
+    let suffix = outage_suffix(cluster.world.now_ms() + 600_000);
+    spec.services.get_mut("web").unwrap().image_digest = Some(format!("sha256:{suffix:0>64}"));
+    let (change, author) = (ChangeId([2; 16]), "test".into());
+    assert!(accepts(&mut cluster, 0, Request::Deploy { change, author, app: "shop".into(), spec }));
+    cluster.run(30_000);
+    assert!(lacks_second_copy(&cluster, 0));
 }
 
 #[test]
