@@ -134,7 +134,8 @@ impl Shared {
         let asked = spec.services.iter().filter(|(_, service)| is_asked(service));
         let asked: Vec<String> = asked.map(|(name, _)| name.clone()).collect();
 
-        let (spec, remarks) = self.resolved_where_possible(app, spec, refresh, lookups).await?;
+        let (spec, mut remarks) = self.resolved_where_possible(app, spec, refresh, lookups).await?;
+        remarks.extend(self.skipped_lookups(&spec, &asked).await?);
 
         let failed_lookup = |service: String| {
             let image = spec.services.get(&service)?.image.clone();
@@ -147,6 +148,28 @@ impl Shared {
             self.read(move |view| refuse_older_images(&view, &app, failed)).await??;
         }
         Ok((spec, remarks))
+    }
+
+    /// Remarks on the short names of these services that a task has pulled. Such an image resembles an import of
+    /// protocol 2, so a lookup could replace a user's own image with a stranger's.
+    async fn skipped_lookups(&self, spec: &AppSpec, services: &[String]) -> Result<Vec<String>, Problem> {
+        let images = services.iter().filter_map(|name| spec.services.get(name)).map(|service| &service.image);
+        let short = images.filter_map(|image| Some((image.clone(), self.images.whole_name(image)?)));
+        let mut short: BTreeMap<String, String> = short.collect();
+        if short.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let pulled = self.read(move |view| {
+            short.retain(|name, _| view.image_builds(name).iter().any(|build| build.is_newest && !build.is_imported));
+            short
+        });
+        let remark = |(name, whole): (String, String)| {
+            format!(
+                "{name} was not looked up, because the cluster has an image of that name; write {whole} to update it"
+            )
+        };
+        Ok(pulled.await?.into_iter().map(remark).collect())
     }
 
     /// Like [`Shared::resolved`], but every failed lookup is only a remark. The caller must report `lookups`.
