@@ -18,26 +18,43 @@ const PLACES: [&str; 13] = [
     "document", "stage",
 ];
 
+/// The edits of each deploy. An edit renews all later steps and would hide their faults, so those of one deploy are in
+/// stages that do not depend on each other.
+const ROUNDS: [&[&str]; 8] = [
+    &["owner", "command", "stage"],
+    &["content", "mounted"],
+    &["mode", "download"],
+    &["name", "document"],
+    &["argument"],
+    &["global"],
+    &["default"],
+    &["label"],
+];
+
 /// A mounted directory renews all later steps at each edit, so it has a stage of its own, where it hides nothing.
 /// A `RUN` records the values of arguments and would hide a stale setting, so none follows them in their stage.
 const STEPS: &str = "FROM tools AS other
 RUN echo @stage@ >/stage
 FROM tools AS mounting
 RUN --mount=type=bind,source=src,target=/a --mount=type=bind,from=other,target=/b cat /a/* /b/stage >/seen
+FROM tools AS copying
+COPY --chown=@owner@ empty /out/copied/empty
+COPY src /out/copied/src
+FROM tools AS making
+RUN mkdir -p /out/made && echo @command@ >/out/made/command
+RUN --mount=type=bind,source=version,target=/in cat /in >/out/made/mounted
+@fetch@
+@script@
 FROM tools AS parent
-RUN mkdir /out && echo @command@ >/out/command
 ARG WORD
 ENV INHERITED=$WORD
 FROM parent
-COPY --chown=@owner@ empty /out/empty
-COPY src /out/src
-RUN --mount=type=bind,source=version,target=/in cat /in >/out/mounted
-@fetch@
-@script@
-COPY --from=mounting /seen /out/
+COPY --from=copying /out /out
+COPY --from=making /out /out
+COPY --from=mounting /seen /out/other/
 ARG GLOBAL
 LABEL global=$GLOBAL
-WORKDIR /out/$GLOBAL
+WORKDIR /out/other/$GLOBAL
 ARG ACCOUNT=@default@
 USER $ACCOUNT
 ";
@@ -60,10 +77,10 @@ fn write(project: &Project, server: Option<&GitServer>, values: &Values, has_her
     };
 
     let fetch = match server {
-        Some(server) => format!("ADD {} /out/download", publish(server, &fill("@download@"))),
-        None => "RUN echo @download@ >/out/download".to_string(),
+        Some(server) => format!("ADD {} /out/made/download", publish(server, &fill("@download@"))),
+        None => "RUN echo @download@ >/out/made/download".to_string(),
     };
-    let command = "echo @document@ >/out/document";
+    let command = "echo @document@ >/out/made/document";
     let script = if has_here_documents { format!("RUN <<END\n{command}\nEND") } else { format!("RUN {command}") };
     let steps = STEPS.replace("@fetch@", &fetch).replace("@script@", &script);
     for name in ["Dockerfile", "Fresh"] {
@@ -80,22 +97,24 @@ fn write(project: &Project, server: Option<&GitServer>, values: &Values, has_her
     fs::create_dir_all(project.0.join("empty")).unwrap();
 }
 
-/// The files that the steps have made for a service, and the settings of its image.
-fn result_of(machine: &Machine, service: &str) -> (String, Value) {
-    let list = "for f in $(find /out | sort); do stat -c '%n %F %a %u:%g' $f; [ -d $f ] || cat $f; done";
+/// The files that each independent stage has made for a service, and then the settings of its image.
+fn result_of(machine: &Machine, service: &str) -> Vec<String> {
+    let list = "for d in copied made other; do \
+                for f in $(find /out/$d | sort); do stat -c '%n %F %a %u:%g' $f; [ -d $f ] || cat $f; done; \
+                echo END; done";
     let files = machine.done(&["exec", &format!("shop.{service}.1"), "--", "sh", "-c", list]).unwrap().stdout;
+    let mut parts = Vec::from_iter(files.split_terminator("END\n").map(String::from));
 
     let detail: Value = machine.json(&["image", "inspect", &image_of(machine, service)]).unwrap();
     let mut settings = detail["says"].clone();
     // The digest of a layer covers the times of its files.
     settings.as_object_mut().unwrap_or_else(|| panic!("{detail}")).remove("layers");
-    (files, settings)
+    parts.push(settings.to_string());
+    parts
 }
 
-/// Deploys after each of `edits` edits. No place is edited twice.
-///
-/// One edit renews all later steps, so two edits in one deploy would test only the earlier one.
-fn compare(builder: &Builder, seed: u64, edits: usize) {
+/// Deploys after each of `rounds` rounds of edits. No place is edited twice.
+fn compare(builder: &Builder, seed: u64, rounds: usize) {
     let Some(lab) = cluster_of(1, 1) else { return };
     let machine = lab.machine(0);
     let has_here_documents = !builder.give_to(machine).starts_with("1.28.");
@@ -109,17 +128,22 @@ fn compare(builder: &Builder, seed: u64, edits: usize) {
     let mut before = result_of(machine, "fresh");
 
     let mut rng = SimRng::new(seed, "build edits");
-    let mut unedited = Vec::from_iter(0..PLACES.len());
+    let mut unedited = ROUNDS.to_vec();
     let mut has_used_cache = false;
-    for number in 1..=edits {
-        let place = unedited.swap_remove(rng.below(unedited.len() as u64) as usize);
-        values[place] = (values[place] + rng.below(2)) % 3 + 1;
+    for number in 1..=rounds {
+        let round = unedited.swap_remove(rng.below(unedited.len() as u64) as usize);
+        for (place, value) in PLACES.iter().zip(&mut values) {
+            if round.contains(place) {
+                *value = 2 + rng.below(2);
+            }
+        }
         write(&project, server.as_ref(), &values, has_here_documents);
         has_used_cache |= project.deploy(machine, "default").ok().unwrap().stderr.contains("Using cache");
 
-        let edit = format!("{}, seed {seed}, edit {number} of {}", builder.name, PLACES[place]);
+        let edit = format!("{}, seed {seed}, round {number} of {round:?}", builder.name);
         let fresh = result_of(machine, "fresh");
-        assert_ne!(fresh, before, "the comparison does not see this edit: {edit}");
+        let changes = fresh.iter().zip(&before).filter(|(new, old)| new != old).count();
+        assert!(changes >= round.len(), "the comparison does not see each edit: {edit}");
         assert_eq!(result_of(machine, "cached"), fresh, "{edit}");
         before = fresh;
     }
@@ -137,6 +161,6 @@ fn seeded_edits_give_the_same_image_with_the_cache_and_without_on_each_builder()
     let Some(all) = builders::all() else { return };
     let seed = setting("RIALTO_BUILD_SEED").unwrap_or(1);
     for builder in &all {
-        compare(builder, seed, PLACES.len());
+        compare(builder, seed, ROUNDS.len());
     }
 }
