@@ -7,9 +7,17 @@ import { can } from "../core/session.js";
 import { action, button } from "../core/widgets.js";
 import { drainDialog, forceDrainDialog } from "./drain.js";
 
+/** The label in which a peer reports its builder's version. Users cannot change it. */
+export const BUILDAH = "node.platform.buildah";
+
+/** The names of the labels that users see. @param {Api.MachineRow} machine */
+function labelNames(machine) {
+  return Object.keys(machine.labels).filter((name) => name !== BUILDAH);
+}
+
 /** A machine's labels as `NAME=VALUE`. @param {Api.MachineRow} machine */
 export function labelsOf(machine) {
-  return Object.entries(machine.labels).map(([name, value]) => `${name}=${value}`);
+  return labelNames(machine).map((name) => `${name}=${machine.labels[name]}`);
 }
 
 /** @param {Api.MachineRow} machine @param {{small?: boolean}} [options] */
@@ -41,7 +49,7 @@ function editLabels(machine) {
     if (invalid) throw new Error(`The line "${invalid}" is not of the form NAME=VALUE`);
     const wanted = new Map(lines.map((line) => [line.slice(0, line.indexOf("=")), line.slice(line.indexOf("=") + 1)]));
     // Send only the differences, so that another user's change to another label survives.
-    const names = [...new Set([...Object.keys(machine.labels), ...wanted.keys()])];
+    const names = [...new Set([...labelNames(machine), ...wanted.keys()])];
     const changed = names.filter((name) => wanted.get(name) !== machine.labels[name]);
     const labels = Object.fromEntries(changed.map((name) => [name, wanted.get(name) ?? null]));
     if (changed.length) await api.patch(path`/v1/machines/${machine.id}/labels`, { labels });

@@ -1,7 +1,7 @@
 // One machine: its resources and their use, its labels and its tasks.
 
 import { drainEffects } from "../cluster/drain.js";
-import { labelsOf, machineActions } from "../cluster/machine-actions.js";
+import { BUILDAH, labelsOf, machineActions } from "../cluster/machine-actions.js";
 import { machineCharts } from "../cluster/machine-usage.js";
 import { followCluster, taskUrl } from "../cluster/overview.js";
 import { ApiError, api } from "../core/api.js";
@@ -64,6 +64,7 @@ function details(row) {
     ["Site", row.labels.site ?? "default"],
     ["ID", h("code", { title: row.id }, row.id.slice(0, 12))],
     ["Version", row.version],
+    ["Buildah", row.labels[BUILDAH]],
     ["Started", `${duration(row.age_seconds * 1000)} ago`],
     ["Clock offset", row.clock_offset_ms ? `${number(row.clock_offset_ms)} ms` : null],
     ["Labels", labelsOf(row).length ? chips(labelsOf(row)) : "None"],
