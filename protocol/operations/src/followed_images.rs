@@ -181,14 +181,17 @@ impl Followed {
     /// Whether the steward has rolled back a followed service, and its rollout does not show that yet.
     fn lacks_rollback_cause(&self, changes: &Changes, running: &Digests, rollouts: &[RolloutRow]) -> bool {
         let is_new = changes.all_rollbacks().count() > self.rollbacks;
-        let is_changed =
-            |service: &String| self.running.get(service).is_some_and(|digest| running.get(service) != Some(digest));
+
+        // A trial and its rollback can both happen between two looks, so that its digests were never seen running.
+        let tried = self.trial.iter().filter(|trial| !trial.has_failed).flat_map(|trial| &trial.to);
+        let gone = self.running.iter().chain(tried).filter(|(service, digest)| running.get(*service) != Some(*digest));
+        let changed: Vec<&String> = gone.map(|(service, _)| service).collect();
         let shows_rollback = |row: &RolloutRow| row.back || row.phase == Phase::Reverting.word();
 
         is_new
             && changes.all_rollbacks().last().is_some_and(|change| change.by_steward)
-            && !rollouts.iter().any(|row| is_changed(&row.service) && shows_rollback(row))
-            && self.running.keys().any(is_changed)
+            && !rollouts.iter().any(|row| changed.contains(&&row.service) && shows_rollback(row))
+            && !changed.is_empty()
     }
 
     /// Accounts for the changes of the app since the last look.
