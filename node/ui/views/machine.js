@@ -1,7 +1,7 @@
 // One machine: its resources and their use, its labels and its tasks.
 
 import { drainEffects } from "../cluster/drain.js";
-import { labelsOf, machineActions } from "../cluster/machine-actions.js";
+import { BUILDAH, labelsOf, machineActions } from "../cluster/machine-actions.js";
 import { machineCharts } from "../cluster/machine-usage.js";
 import { followCluster, taskUrl } from "../cluster/overview.js";
 import { ApiError, api } from "../core/api.js";
@@ -43,7 +43,11 @@ export function machine({ root, params, signal }) {
         actions: [whatIf, machineActions(row)],
       }),
       row.reason &&
-        notice("warn", `This machine cannot run ${row.state === "no-executor" ? "" : "all "}tasks.`, sentence(row.reason)),
+        notice(
+          "warn",
+          `This machine cannot run ${row.state === "no-executor" ? "" : "all "}tasks.`,
+          sentence(row.reason),
+        ),
       drain(can("cluster") && row.state === "draining" && row.id, (own) => card("Drain", drainEffects(row, own))),
       h("div", { class: "columns" }, card("Details", details(row)), card("Allocation", allocation(row))),
       charts(isUp && `${row.id} ${row.cpu_millis} ${row.memory_bytes}`, (own) => machineCharts(row, own)),
@@ -60,6 +64,7 @@ function details(row) {
     ["Site", row.labels.site ?? "default"],
     ["ID", h("code", { title: row.id }, row.id.slice(0, 12))],
     ["Version", row.version],
+    ["Buildah", row.labels[BUILDAH]],
     ["Started", `${duration(row.age_seconds * 1000)} ago`],
     ["Clock offset", row.clock_offset_ms ? `${number(row.clock_offset_ms)} ms` : null],
     ["Labels", labelsOf(row).length ? chips(labelsOf(row)) : "None"],
