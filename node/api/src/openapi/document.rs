@@ -62,7 +62,8 @@ fn generate() -> Value {
         "components": {
             "schemas": definitions,
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
-            "parameters": { "namespace": {
+            // A generator makes a type of each component, and `Namespace` is a schema.
+            "parameters": { "namespace_parameter": {
                 "name": "namespace", "in": "query", "schema": { "type": "string" },
                 "description": "The namespace in which the request acts.",
             }},
@@ -106,7 +107,7 @@ impl<'a> Operation<'a> {
         match route.rule.access {
             Access::Public => operation.fields["security"] = json!([]),
             Access::Cluster => {}
-            _ => operation.parameter(json!({ "$ref": "#/components/parameters/namespace" })),
+            _ => operation.parameter(json!({ "$ref": "#/components/parameters/namespace_parameter" })),
         }
         operation
     }

@@ -102,8 +102,14 @@ pub struct Ndjson<T>(PhantomData<T>);
 impl<T: JsonSchema> Output for Ndjson<T> {
     fn describe(operation: &mut Operation<'_>) {
         let schema = operation.generator.subschema_for::<T>();
+
+        // oapi-codegen omits a type that only an extension refers to. A schema of the lines themselves would make
+        // other generators parse the whole stream as one line.
+        let lines = json!({ "type": "array", "items": schema });
+        let text = json!({ "type": "string", "contentMediaType": ndjson::MEDIA_TYPE, "contentSchema": lines });
+
         // OpenAPI 3.1 cannot describe the items of a stream. This extension is `itemSchema` of 3.2.
-        operation.content(ndjson::MEDIA_TYPE, json!({ "x-itemSchema": schema }));
+        operation.content(ndjson::MEDIA_TYPE, json!({ "schema": text, "x-itemSchema": schema }));
     }
 }
 

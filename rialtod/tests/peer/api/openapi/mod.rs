@@ -67,3 +67,45 @@ fn no_name_clashes_in_a_generated_go_client() {
         assert!(!is_required && schema["properties"]["this"].get("default").is_none(), "{name}");
     }
 }
+
+/// Converts `get_apps_app` to `GetAppsApp`.
+fn go_name(name: &str) -> String {
+    let words = name.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    words.map(|word| word[..1].to_uppercase() + &word[1..]).collect()
+}
+
+/// oapi-codegen declares the types of all components and operations in one package, beside those of its client.
+#[test]
+fn no_two_types_share_a_name_in_the_client_of_oapi_codegen() {
+    let document = openapi();
+    let mut names = Vec::from(
+        ["Client", "ClientInterface", "ClientOption", "ClientWithResponses", "HttpRequestDoer", "RequestEditorFn"]
+            .map(String::from),
+    );
+    for (_, components) in entries(&document["components"]).filter(|(kind, _)| *kind != "securitySchemes") {
+        names.extend(entries(components).map(|(name, _)| go_name(name)));
+    }
+    for (_, operation) in operations(&document) {
+        let name = go_name(operation["operationId"].as_str().unwrap());
+        names.extend(["Params", "Response", "JSONBody", "JSONRequestBody"].map(|suffix| format!("{name}{suffix}")));
+    }
+
+    let mut declared = BTreeSet::new();
+    for name in &names {
+        assert!(declared.insert(name), "two Go types would be named {name}; rename a schema or a parameter");
+    }
+}
+
+/// oapi-codegen omits a type that only an extension refers to.
+#[test]
+fn a_standard_keyword_refers_to_the_lines_of_every_stream() {
+    let document = openapi();
+    let mut streams = 0;
+    for (route, operation) in operations(&document) {
+        let Some(stream) = operation["responses"]["200"]["content"].get("application/x-ndjson") else { continue };
+        assert!(stream["x-itemSchema"].is_object(), "{route}");
+        assert_eq!(stream["schema"]["contentSchema"]["items"], stream["x-itemSchema"], "{route}");
+        streams += 1;
+    }
+    assert!(streams > 0);
+}
