@@ -251,7 +251,8 @@ class Transport:
                         failures[address] = error
                         if not request.repeatable:
                             self.avoid(address)
-                            raise _summary(failures) from None
+                            # An earlier peer's refusal would claim that the request had no effect.
+                            raise _summary({address: error}) from None
                 self.avoid(address)
                 deadline = deadline or Deadline(budget)
             is_final = all(isinstance(why, PermissionError | ssl.SSLCertVerificationError) for why in failures.values())
