@@ -6,6 +6,7 @@ mod events;
 mod files;
 mod frameworks;
 mod images;
+mod lock_values;
 mod locks;
 mod log_search;
 mod results;

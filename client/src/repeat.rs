@@ -49,6 +49,7 @@ mod tests {
             (Call::bare(Method::DELETE, "/v1/apps/a?change=01"), true),
             (Call::bare(Method::POST, "/v1/locks/sessions/1f/renew"), true),
             (Call::bare(Method::POST, "/v1/locks/queues/renew"), false),
+            (Call::with(Method::POST, "/v1/locks/values/a", &json!({ "value": "1", "if_revision": 0 })), false),
             (Call::with(Method::POST, "/v1/tokens", &json!({ "user": "change" })), false),
             (Call::with(Method::POST, "/v1/volumes", &json!({ "name": "a" })), false),
             (Call::bare(Method::POST, "/v1/tasks/a.b.1/restart"), false),

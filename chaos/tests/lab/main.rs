@@ -76,6 +76,7 @@ mod lab_join;
 mod lab_kinds;
 mod lab_local_paths;
 mod lab_lock_namespaces;
+mod lab_lock_values;
 mod lab_locks;
 mod lab_logs;
 mod lab_machine_add;

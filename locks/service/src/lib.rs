@@ -8,6 +8,7 @@
 //! - [`etcd`]: the gRPC and JSON API.
 //! - [`queue`]: leases, locks and elections.
 //! - [`once`]: claims that succeed for only one holder.
+//! - [`values`]: the values of programs, which they can write under a fencing token.
 //! - [`reserved`]: the keys and leases that clients must not change.
 //! - `spaces` and `slots`: handles to the key space of a namespace, and the limits on its clients.
 //! - `driver`: the replica's task.
@@ -26,6 +27,7 @@ pub mod queue;
 pub mod reserved;
 mod slots;
 mod spaces;
+pub mod values;
 
 use std::path::PathBuf;
 use std::sync::Arc;

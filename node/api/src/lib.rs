@@ -38,7 +38,7 @@
 //! | `forwarding` | The receivers of logs |
 //! | `images` | Image import, pull and transfer; registry credentials |
 //! | `files` | Copies of shipped content, and the placement of volumes before a deploy |
-//! | `locks` | The lock group, its sessions and its queues |
+//! | `locks` | The lock group, its sessions, its queues and its values |
 //! | `cluster` | Machines, invitations, status, backups, rebalancing, local events and doctor |
 //! | `machine_pools` | Machine pools |
 //! | `upgrade` | Upgrades and their packages |

@@ -58,8 +58,9 @@ fn begin(audit: Arc<Audit>, request: &Request, parameters: Option<RawPathParams>
         None => ("unknown".into(), Recording::Never),
     };
     let trail = Trail::new(audit, action, address, recording);
-    // The ID of a framework's task or of a lock session would make every request a summary of its own.
-    let is_shown = |(name, _): &(&str, &str)| recording != Recording::Summary || !matches!(*name, "id" | "session");
+    // The ID of a framework's task or a lock session, or a value's key, would make each request a summary of its own.
+    let is_shown =
+        |(name, _): &(&str, &str)| recording != Recording::Summary || !matches!(*name, "id" | "session" | "key");
     let parts = parameters.iter().flat_map(|all| all.iter()).filter(is_shown);
     trail.target(&parts.map(|(name, value)| facts::segment(name, value)).collect::<Vec<_>>().join(" "));
     trail.query(request.uri().query().unwrap_or_default());

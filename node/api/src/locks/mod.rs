@@ -1,7 +1,8 @@
 //! Lock group endpoints: status and forced recovery.
 //!
-//! `sessions` manages leases and `queues` manages locks and elections. `proxy` forwards both kinds of request from a
-//! non-voter to a voter. `status` asks the voters itself, because it also answers when none of them does.
+//! `sessions` manages leases, `queues` manages locks and elections, and `values` manages the values of programs.
+//! `proxy` forwards these requests from a non-voter to a voter. `status` asks the voters itself, because it also
+//! answers when none of them does.
 
 pub(super) mod key_space;
 mod older_voter;
@@ -9,6 +10,7 @@ pub mod proxy;
 pub mod queues;
 pub mod sessions;
 pub mod status;
+pub mod values;
 
 use axum::Json;
 use rialto_protocol::api::{Envelope, ErrorCode};

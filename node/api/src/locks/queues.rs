@@ -6,8 +6,8 @@ use axum::Json;
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use rialto_locks::kv::KEY_BYTES_MAX;
-use rialto_locks_service::Group;
 use rialto_locks_service::queue::{self, QueueEntry, QueuePosition};
+use rialto_locks_service::{Group, values};
 use rialto_node_base::background;
 use rialto_protocol::api::{Envelope, ErrorCode, LockEntry, LockEntryBody, LockLine, LockQueue, LockQueues};
 use schemars::JsonSchema;
@@ -23,7 +23,7 @@ use crate::http::extract::{self, NoOptions, Options, Segment, switch};
 use crate::http::ndjson::{Lines, stream_of};
 
 /// Maximum length of a lock name. The rest of the key holds the lease id.
-const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 17;
+pub(super) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 17;
 /// Maximum number of concurrent lease lookups.
 const CONCURRENT_LOOKUPS_MAX: usize = 32;
 /// Longer waits are capped to this, which is effectively unlimited.
@@ -119,6 +119,8 @@ pub async fn end(
     let group = group(&api).await?;
     let name = named(name)?;
     let (_, oldest) = group.oldest(&name).await.map_err(lock_problem)?;
+    // A value under this name holds no lock, and breaking it would delete the value.
+    let oldest = oldest.filter(|oldest| !oldest.key.starts_with(values::PREFIX.as_bytes()));
     let holder = oldest.ok_or_else(|| Problem::not_found(format!("holder of {}", String::from_utf8_lossy(&name))))?;
     let taken = QueueEntry { lease: holder.lease, token: holder.create_revision, value: holder.value, ttl_seconds: 0 };
     let is_ended = match holder.lease {

@@ -64,6 +64,7 @@ pub fn sections() -> Vec<Section> {
         file_routes(),
         secret_routes(),
         lock_routes(),
+        super::lock_values::section(),
         peer_routes(),
     ]
 }

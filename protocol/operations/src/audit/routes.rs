@@ -34,6 +34,8 @@ const EXCEPTIONS: &[(&str, &str, Recording)] = &[
     ("POST", "/v1/locks/sessions", Recording::Summary),
     ("DELETE", "/v1/locks/sessions/{session}", Recording::Summary),
     ("POST", "/v1/locks/sessions/{session}/renew", Recording::Summary),
+    ("POST", "/v1/locks/values/{key}", Recording::Summary),
+    ("DELETE", "/v1/locks/values/{key}", Recording::Summary),
     ("POST", "/v1/backup-secrets/check", Recording::Summary),
     ("POST", "/v1/secrets/{name}/compare", Recording::Summary),
     ("POST", "/v1/terminals/input", Recording::Summary),
@@ -57,6 +59,7 @@ pub fn action(method: &str, route: &str) -> String {
     match (method, route) {
         ("PUT", "/v1/apps/{app}") | ("POST", "/v1/compose/deploy") => return "apps.deploy".into(),
         ("POST", "/v1/tasks/{task}/command" | "/v1/tasks/{task}/terminal") => return "tasks.exec".into(),
+        ("POST", "/v1/locks/values/{key}") => return "locks.values.set".into(),
         _ => {}
     }
     let mut words: Vec<&str> =

@@ -121,6 +121,10 @@ const EXPECTED: &str = "
     POST   /v1/locks/sessions                 deployer peer
     DELETE /v1/locks/sessions/{session}       deployer peer
     POST   /v1/locks/sessions/{session}/renew deployer peer
+    GET    /v1/locks/values                   viewer   peer
+    GET    /v1/locks/values/{key}             viewer   peer
+    POST   /v1/locks/values/{key}             deployer peer
+    DELETE /v1/locks/values/{key}             deployer peer
     GET    /v1/log-receivers                  viewer   peer
     PUT    /v1/log-receivers/{name}           admin
     DELETE /v1/log-receivers/{name}           admin

@@ -15,6 +15,7 @@ from .errors import (
     LockHeld,
     LockLost,
     NotFound,
+    OutcomeUnknown,
     RemoteError,
     RialtoError,
     StaleEpoch,
@@ -29,6 +30,7 @@ from .locks import Election, Leader, Lock
 from .logs import Output
 from .specs import ServiceOptions, service
 from .tasks import Run, Task, TaskStatus
+from .values import Entry, Values
 
 __version__ = "0.1.4"
 
@@ -46,6 +48,7 @@ __all__ = [
     "Denied",
     "Election",
     "Endpoint",
+    "Entry",
     "Event",
     "Executor",
     "Framework",
@@ -57,6 +60,7 @@ __all__ = [
     "LockLost",
     "NamedTask",
     "NotFound",
+    "OutcomeUnknown",
     "Output",
     "RemoteError",
     "RialtoError",
@@ -68,6 +72,7 @@ __all__ = [
     "TaskLost",
     "TaskStatus",
     "Unavailable",
+    "Values",
     "WorkerLost",
     "connect",
     "service",

@@ -16,6 +16,7 @@ from .executor import Executor, Settings
 from .framework import Framework, FrameworkState, read_state
 from .locks import Election, Lock
 from .tasks import Run, Task, TaskStatus, new_change
+from .values import Values
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -134,6 +135,10 @@ class Cluster:
     def election(self, name: str) -> Election:
         """Returns the handle for an election."""
         return Election(self._transport, name)
+
+    def values(self) -> Values:
+        """Returns the handle for the namespace's values in the lock store."""
+        return Values(self._transport)
 
     def framework(
         self, name: str, *, failover: int = 60, priority: int | None = None, epoch: int | None = None

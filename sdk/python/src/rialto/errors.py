@@ -22,6 +22,10 @@ class Unavailable(RialtoError, ConnectionError):
     """No peer responded in time. A change may or may not have been applied."""
 
 
+class OutcomeUnknown(Unavailable):
+    """A change of a value was sent but not confirmed. It may have taken effect, or may take effect later."""
+
+
 class ApiError(RialtoError):
     """A peer refused a request. `code` is one of the error codes of the HTTP API."""
 
