@@ -1,10 +1,10 @@
-//! The examples of the Python SDK on three peers: `examples/dask` and `examples/job-queue`.
+//! The examples of the Python SDK on three peers: `examples/cron`, `examples/dask` and `examples/job-queue`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rialto_chaos::netns::{Lab, example, run_within, until};
-use rialto_protocol::api::TaskRow;
+use rialto_protocol::api::{Envelope, LockQueue, LockValue, TaskRow};
 
 use crate::{three, wait_for_output};
 
@@ -107,4 +107,53 @@ fn the_job_queue_survives_its_leader() {
         status => Err(status),
     };
     until("an empty queue", LIMIT, is_empty).unwrap();
+}
+
+/// The interval of `examples/cron`, in seconds.
+const TICK: u64 = 5;
+
+/// Waits until the cron has recorded the tick `least` or a later one, and returns that.
+fn recorded_tick(lab: &Lab, at: usize, least: u64) -> u64 {
+    let probe = || {
+        let read = lab.machine(at).api::<Envelope<LockValue>>("/v1/locks/values/cron%2Flast-tick");
+        match read.map_err(|error| error.to_string())?.data.value.map(|tick| tick.parse::<u64>()) {
+            Some(Ok(tick)) if tick >= least => Ok(tick),
+            other => Err(format!("{other:?}")),
+        }
+    };
+    until("a recorded tick", LIMIT, probe).unwrap().0
+}
+
+#[test]
+#[ignore = "waits for a machine's failure"]
+fn the_cron_misses_no_tick_when_its_leader_dies() {
+    assert!(std::fs::read_to_string(example("cron/cron.py")).unwrap().lines().count() < 70);
+    let Some(mut lab) = three() else { return };
+    if install(&lab).is_none() {
+        return;
+    }
+    wait_for_output("three voters", lab.machine(0), &["-o", "json", "locks", "status"], |output| {
+        output.json::<rialto_protocol::api::Locks>().is_ok_and(|locks| locks.voters.len() == 3)
+    });
+    lab.machine(0).done(&["deploy", "-f", &example("cron/compose.yaml").to_string_lossy()]).unwrap();
+    let first = recorded_tick(&lab, 0, 0);
+    let before = recorded_tick(&lab, 0, first + 2 * TICK);
+
+    let election: Envelope<LockQueue> = lab.machine(0).api("/v1/locks/queues/cron").unwrap();
+    let leader = election.data.holder.unwrap().value;
+    let victim = running(&lab, 1, |row| row.task == leader).remove(0).machine.unwrap();
+    let victim = lab.index_of(&victim).unwrap();
+    lab.die(victim).unwrap();
+
+    // The leader's lease outlasts a tick, so some of these pass without a leader.
+    let survivor = (victim + 1) % 3;
+    let last = recorded_tick(&lab, survivor, before + 6 * TICK);
+    for tick in (first + TICK..=last).step_by(TICK as usize) {
+        let succeeded = || match lab.machine(survivor).api::<serde_json::Value>(&format!("/v1/tasks/tick-{tick}.run.1"))
+        {
+            Ok(task) if task["exit_code"] == 0 => Ok(()),
+            other => Err(format!("{other:?}")),
+        };
+        until(&format!("the job of tick {tick}"), crate::TIMEOUT, succeeded).unwrap();
+    }
 }
