@@ -19,7 +19,7 @@ from distributed import Scheduler, SpecCluster
 from distributed.core import Status
 from distributed.deploy.spec import ProcessInterface
 
-from . import _pending, errors, specs
+from . import _pending, _scratch, errors, specs
 from .cluster import Cluster, connect
 from .framework import Event, NamedTask
 
@@ -93,6 +93,8 @@ class RialtoCluster(SpecCluster):
         cluster = cluster or connect()
         name = name or f"dask-{secrets.token_hex(5)}"
         template = specs.merge(specs.service(image, **options), {"container": {"entrypoint": [python], "init": True}})
+        # A worker spills to its temporary directory, which frees memory only if that is on a disk.
+        template = _scratch.on_disk(template)
         threads = threads or math.ceil(options.get("cpus") or 1)
         memory = template["limits"].get("memory_bytes", 0)
         self._arguments = ["--nthreads", str(threads), "--memory-limit", str(memory), "--no-nanny", "--no-dashboard"]
