@@ -9,6 +9,7 @@ import time
 import pytest
 
 import rialto
+from mock_peer import MockPeer
 
 
 class Lab:
@@ -54,6 +55,13 @@ def cluster(lab):
     """A deployer's connection over TLS."""
     with rialto.connect(context=lab.connect_string) as cluster:
         yield cluster
+
+
+@pytest.fixture
+def peer():
+    """A mock of a peer, for the tests that need no cluster."""
+    with MockPeer() as peer:
+        yield peer
 
 
 @pytest.fixture(autouse=True)

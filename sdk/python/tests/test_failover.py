@@ -3,6 +3,7 @@
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from itertools import takewhile
 
 import pytest
@@ -21,6 +22,26 @@ def test_a_call_waits_for_its_only_peer_to_restart(lab):
         machine = threads.submit(serving, cluster)
         lab.inject("start-peer", "m3")
         assert machine.result() == "m3"
+
+
+@pytest.mark.parametrize("restarted", ["m2", "m3"], ids=["worker", "client"])
+def test_a_running_call_survives_the_restart_of_a_peer(lab, until, restarted):
+    cluster = rialto.connect(lab.socket("m3"))
+    with cluster.executor(max_workers=1, retries=0, constraints=["node.hostname == m2"]) as pool:
+        worker, process = pool.submit(lambda: (os.environ["RIALTO_TASK"], os.getpid())).result()
+        call = pool.submit(os.system, "touch /tmp/began; until [ -e /tmp/end ]; do sleep 0.1; done")
+        until(lambda: cluster.task(worker).exec(["test", "-e", "/tmp/began"]).returncode == 0)
+
+        lab.inject("kill-peer", restarted)
+        lab.inject("start-peer", restarted)
+
+        def release():
+            with suppress(rialto.RialtoError):
+                return cluster.task(worker).exec(["touch", "/tmp/end"]).returncode == 0
+
+        until(release)
+        assert call.result(timeout=90) == 0
+        assert pool.submit(os.getpid).result() == process
 
 
 def test_everything_continues_when_the_peers_machine_fails(lab, until):

@@ -161,6 +161,7 @@ class Cluster:
         idle_timeout: float = 60.0,
         retries: int = 3,
         python: str = "python3",
+        project: str | os.PathLike[str] | None = None,
         modules: Sequence[ModuleType | str] = (),
         pip: Sequence[str] = (),
         pip_timeout: float = 600.0,
@@ -172,15 +173,27 @@ class Cluster:
     ) -> Executor:
         """Returns a `concurrent.futures.Executor` whose workers are tasks.
 
-        `python` is the interpreter in the image, which must have the minor version of this one. The source of
-        `modules` is sent to the workers. A worker ends after `idle_timeout` seconds without a call. A call whose worker
-        is lost runs again, up to `retries` times.
+        `python` is the interpreter in the image, which must have the minor version of this one. A worker ends after
+        `idle_timeout` seconds without a call. A call whose worker is lost runs again, up to `retries` times.
 
-        `pip` has the arguments of a `pip install` that each worker needs, such as `["numpy==2.1"]`. Each machine caches
-        the result. A worker fails if it does not have the packages after `pip_timeout` seconds.
+        The workers run in a copy of the directory `project`, without what its `.rialtoignore` or `.gitignore` lists.
+        They also get `modules`, with the data files of packages.
+
+        `pip` has the arguments of a `pip install` that each worker needs, such as `["-r requirements.txt"]`. Each
+        machine caches the result. A worker fails if it does not have the packages after `pip_timeout` seconds.
         """
         settings = Settings(
-            max_workers, min_workers, idle_timeout, retries, python, modules, initializer, initargs, pip, pip_timeout
+            max_workers,
+            min_workers,
+            idle_timeout,
+            retries,
+            python,
+            modules,
+            initializer,
+            initargs,
+            pip,
+            pip_timeout,
+            project,
         )
         return Executor(self._transport, specs.service(image, **options), settings, name, priority)
 

@@ -27,13 +27,15 @@ _LOCK_POLL_SECONDS = 0.1
 # How often pip runs if a signal ends it.
 _RUNS_MAX = 3
 _OUTPUT_TAIL_BYTES = 2000
-_FILE_OPTIONS = ("-r", "--requirement", "-c", "--constraint")
+FILE_OPTIONS = ("-r", "--requirement", "-c", "--constraint")
+# pip replaces this variable in a requirements file. It names the directory of the files that the pool has sent.
+FILES_VARIABLE = "RIALTO_PIP_FILES"
 
 
 def install(
-    cache: str, arguments: list[str], wheels: dict[str, bytes], variables: dict[str, str], timeout: float
+    cache: str, arguments: list[str], files: dict[str, bytes], variables: dict[str, str], timeout: float, after: int
 ) -> None:
-    """Makes the packages importable in this process and in its children."""
+    """Makes the packages importable in this process and in its children, behind the first `after` directories."""
     deadline = time.monotonic() + timeout
     # A machine with an older peer mounts no cache.
     root = Path(cache) if os.path.isdir(cache) else Path(tempfile.gettempdir(), "rialto-pip")
@@ -49,10 +51,10 @@ def install(
                 time.sleep(_LOCK_POLL_SECONDS)
             if not packages.is_dir():
                 try:
-                    _create(packages, arguments, wheels, variables, deadline)
+                    _create(packages, arguments, files, variables, deadline)
                 except subprocess.TimeoutExpired as error:
                     raise RuntimeError(f"pip took longer than {timeout:g} s (`pip_timeout`)\n{error.output}") from None
-    _activate(packages)
+    _activate(packages, after)
 
 
 def listed(arguments: list[str]) -> list[bytes]:
@@ -60,10 +62,10 @@ def listed(arguments: list[str]) -> list[bytes]:
     contents, is_file = [], False
     for word in arguments:
         option, _, value = word.partition("=") if word.startswith("--") else (word[:2], "", word[2:])
-        path = word if is_file else value if option in _FILE_OPTIONS else ""
+        path = word if is_file else value if option in FILE_OPTIONS else ""
         if os.path.isfile(path):
             contents.append(Path(path).read_bytes())
-        is_file = word in _FILE_OPTIONS
+        is_file = word in FILE_OPTIONS
     return contents
 
 
@@ -76,7 +78,7 @@ def _try_lock(descriptor: int) -> bool:
 
 
 def _create(
-    packages: Path, arguments: list[str], wheels: dict[str, bytes], variables: dict[str, str], deadline: float
+    packages: Path, arguments: list[str], files: dict[str, bytes], variables: dict[str, str], deadline: float
 ) -> None:
     for _ in range(_RUNS_MAX):
         for abandoned in packages.parent.glob("scratch-*"):
@@ -84,12 +86,12 @@ def _create(
         # The name is new each time, because the pip of a killed worker may still write to its own directory.
         with tempfile.TemporaryDirectory(prefix="scratch-", dir=packages.parent, ignore_cleanup_errors=True) as name:
             scratch = Path(name)
-            for file, content in wheels.items():
+            for file, content in files.items():
                 (scratch / file).write_bytes(content)
             target = scratch / "packages"
             target.mkdir()
             command = [*_pip(), "install", "--target", str(target)]
-            command += [str(scratch / word) if word in wheels else word for word in arguments]
+            command += [str(scratch / word) if word in files else word for word in arguments]
             code, output = _run(command, variables, scratch, deadline)
             if code == 0:
                 _flush(target)
@@ -119,6 +121,7 @@ def _run(command: list[str], variables: dict[str, str], scratch: Path, deadline:
     """Returns pip's exit code and the end of its output. It leaves none of pip's processes behind."""
     quiet = dict.fromkeys(["PIP_NO_INPUT", "PIP_NO_CACHE_DIR", "PIP_DISABLE_PIP_VERSION_CHECK"], "1")
     environment = {**os.environ, **variables, **quiet, "PIP_ROOT_USER_ACTION": "ignore", "TMPDIR": str(scratch)}
+    environment[FILES_VARIABLE] = str(scratch)
     with open(scratch / "output", "w+b") as log:
         process = subprocess.Popen(
             command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
@@ -146,10 +149,12 @@ def _flush(directory: Path) -> None:
         os.close(descriptor)
 
 
-def _activate(packages: Path) -> None:
-    sys.path.insert(0, str(packages))
+def _activate(packages: Path, after: int) -> None:
+    sys.path.insert(after, str(packages))
     # This reads the `.pth` files.
     site.addsitedir(str(packages))
     importlib.invalidate_caches()
-    for name, directory in [("PYTHONPATH", packages), ("PATH", packages / "bin")]:
-        os.environ[name] = os.pathsep.join(filter(None, [str(directory), os.environ.get(name)]))
+    for name, directory, position in [("PYTHONPATH", packages, after), ("PATH", packages / "bin", 0)]:
+        directories = os.environ[name].split(os.pathsep) if os.environ.get(name) else []
+        directories.insert(position, str(directory))
+        os.environ[name] = os.pathsep.join(directories)

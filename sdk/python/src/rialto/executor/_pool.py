@@ -17,7 +17,7 @@ from typing import Any, ParamSpec, TypeVar
 
 import cloudpickle
 
-from .. import errors, specs
+from .. import _scratch, errors, specs
 from .._transport import Deadline, Transport
 from ..framework import Event, Framework
 from . import _requirements, _shipping
@@ -34,6 +34,8 @@ _dumps: Callable[[object], bytes] = cloudpickle.dumps
 _GROUP = "worker"
 # The workers outlive a program that was killed by this time.
 _FAILOVER_SECONDS = 60
+# A worker outlives a crash of its machine's peer by this time, unless its template sets another.
+_LOST_AFTER_MS = 10_000
 _TICK_SECONDS = 0.1
 _JOIN_SECONDS = 2.0
 # The pool breaks after this many containers in a row have ended by themselves without ever serving.
@@ -56,6 +58,7 @@ class Settings:
     initargs: Sequence[Any]
     pip: Sequence[str] = ()
     pip_timeout: float = 600.0
+    project: str | os.PathLike[str] | None = None
 
     def __post_init__(self) -> None:
         if self.max_workers < 1 or not 0 <= self.min_workers <= self.max_workers:
@@ -91,9 +94,13 @@ class Executor(concurrent.futures.Executor):
         self._least = min(settings.min_workers, self._most)
         self._calls = CallQueue(settings.retries)
         initializer = settings.initializer and (_dumps(settings.initializer), _dumps((tuple(settings.initargs), {})))
-        requirements = _requirements.read(settings.pip, template.get("environment") or {})
-        install = requirements.call(settings.pip_timeout) if requirements else None
-        startup = _shipping.startup(settings.modules, _requirements.sources() if requirements else None)
+        shipment = _shipping.Shipment(settings.modules, settings.project)
+        requirements = _requirements.read(settings.pip, template.get("environment") or {}, shipment.project_digest)
+        install = requirements.call(settings.pip_timeout, len(shipment.import_path)) if requirements else None
+        startup = shipment.startup(_requirements.sources() if requirements else {})
+        template = {"lost_after_ms": _LOST_AFTER_MS, **template}
+        if settings.project is not None:
+            template = _scratch.on_disk(template)
         is_spare = specs.is_spare(template)
         self._shared = Shared(
             transport, self._calls, settings.python, startup, initializer, lambda: self._active, install, is_spare
@@ -267,7 +274,7 @@ class Executor(concurrent.futures.Executor):
             self._links.pop(event.id, None)
             self._removed.discard(event.id)
         if link:
-            link.abort(event.describe())
+            link.abort(event.describe(), is_crash=event.cause in ("exited", "out_of_memory"))
         if link and link.is_ready:
             self._failed_starts = 0
         elif event.cause in ("exited", "failed", "out_of_memory") and not is_removed:

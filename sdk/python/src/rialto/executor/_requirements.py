@@ -15,16 +15,15 @@ import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 from .. import specs
 from . import _install
+from ._pip_files import LocalFiles
 
 # The name of `_install` in a worker.
 _MODULE = "rialto_install"
 _CACHE_PATH = "/rialto-cache"
-_WHEELS_BYTES_MAX = 256 << 20
 _CONFIG_SECONDS = 60
 # The options of pip that select the sources of packages.
 _SOURCES = ("index-url", "extra-index-url", "no-index", "find-links")
@@ -38,8 +37,8 @@ class Requirements:
     """What a worker passes to pip. It travels through the worker's session, so no credential reaches the ledger."""
 
     arguments: list[str]
-    # The contents of local wheels, by the file names that stand for them in `arguments`.
-    wheels: dict[str, bytes]
+    # The contents of local wheels and requirements files, by the names that stand for them in `arguments`.
+    files: dict[str, bytes]
     variables: dict[str, str]
     key: str
 
@@ -47,9 +46,9 @@ class Requirements:
         """Returns the fields that give a task the cache."""
         return {"container": {"network": {"task": {"cache": {"path": _CACHE_PATH, "key": self.key}}}}}
 
-    def call(self, timeout: float) -> tuple[bytes, bytes]:
-        """Returns the pickled function and arguments that install the packages."""
-        arguments = (_CACHE_PATH, self.arguments, self.wheels, self.variables, timeout)
+    def call(self, timeout: float, after: int) -> tuple[bytes, bytes]:
+        """Returns the pickled function and arguments of `_install.install`."""
+        arguments = (_CACHE_PATH, self.arguments, self.files, self.variables, timeout, after)
         return pickle.dumps(_Installer()), pickle.dumps((arguments, {}))
 
 
@@ -65,21 +64,17 @@ def sources() -> dict[str, tuple[bool, str]]:
     return {_MODULE: (False, inspect.getsource(_install))}
 
 
-def read(pip: Sequence[str], environment: Mapping[str, str]) -> Requirements | None:
+def read(pip: Sequence[str], environment: Mapping[str, str], project_digest: str | None = None) -> Requirements | None:
     """Reads the argument `pip`. `environment` holds the variables of the workers."""
-    arguments: list[str] = []
-    wheels: dict[str, bytes] = {}
-    for entry in specs.words(pip):
-        entry = os.fspath(entry)
+    words: list[str] = []
+    for entry in map(os.fspath, specs.words(pip)):
         if entry.startswith("-"):
-            arguments += shlex.split(entry)
-        elif entry.endswith(".whl") and (wheel := Path(entry).expanduser()).is_file():
-            if wheel.stat().st_size + sum(map(len, wheels.values())) > _WHEELS_BYTES_MAX:
-                raise ValueError(f"the wheels in `pip` exceed {_WHEELS_BYTES_MAX >> 20} MiB; serve them from an index")
-            wheels[wheel.name] = wheel.read_bytes()
-            arguments.append(wheel.name)
+            words += shlex.split(entry)
         elif entry.strip():
-            arguments.append(entry.strip())
+            words.append(entry.strip())
+
+    local = LocalFiles(has_project=project_digest is not None)
+    arguments = local.replace_arguments(words)
     if not arguments:
         return None
     own = {name: value for name, value in environment.items() if name.startswith("PIP_")}
@@ -88,11 +83,20 @@ def read(pip: Sequence[str], environment: Mapping[str, str]) -> Requirements | N
         f"--{source}" in options or _variable(source) in own for source in _SOURCES
     )
     variables = own if names_source else {**_local_settings(), **own}
-    digests = {name: hashlib.sha256(content).hexdigest() for name, content in wheels.items()}
+    digests = {name: _digest(name, content) for name, content in local.files.items()}
+    # Otherwise an edit of the project would install everything again.
+    if project_digest and local.uses_project:
+        digests["."] = project_digest
     identity = json.dumps([arguments if options else sorted(set(arguments)), digests, variables], sort_keys=True)
     # The key is visible in the namespace, and a new token must not empty the cache.
     key = hashlib.sha256(_CREDENTIALS.sub("", identity).encode()).hexdigest()
-    return Requirements(arguments, wheels, variables, f"pip-{key}")
+    return Requirements(arguments, local.files, variables, f"pip-{key}")
+
+
+def _digest(name: str, content: bytes) -> str:
+    if not name.endswith(".whl"):
+        content = _CREDENTIALS.sub("", content.decode()).encode()
+    return hashlib.sha256(content).hexdigest()
 
 
 def _variable(option: str) -> str:

@@ -1,10 +1,9 @@
 """The program that runs calls in a worker's container. It is sent as source, and imports nothing from the SDK.
 
-Each message on standard input and output is a pickle that follows its length. The first request holds the sources of
-modules. Every later one is a batch: a list of `(function, arguments)`, both pickled. A function of `None` repeats the
-previous one. A reply is `(outcomes, returned, seconds)`: the outcomes of the next calls, the number of calls at the end
-of the batch that will not run here, and the batch's duration so far. A batch is complete when the replies account for
-all its calls.
+Each request and each reply is a pickle that follows its length. The first requests hold the setup and the files. Every
+later one is a batch: a list of `(function, arguments)`, both pickled. A function of `None` repeats the previous one. A
+reply is `(outcomes, returned, seconds)`: the outcomes of the next calls, the number of calls at the end of the batch
+that will not run here, and the batch's duration so far. A batch is complete when the replies account for all its calls.
 """
 
 from __future__ import annotations
@@ -15,6 +14,8 @@ import importlib.util
 import linecache
 import os
 import pickle
+import shutil
+import stat
 import struct
 import sys
 import threading
@@ -164,10 +165,53 @@ def _disconnect(streams: list[BinaryIO]) -> None:
     os.close(null)
 
 
+def _create_root(token: str) -> str:
+    """Returns an empty directory for the pool's files. It replaces that of a process which crashed in this task."""
+    # A container with a read-only root still has `/dev/shm`.
+    parents = [os.environ.get("TMPDIR", ""), "/tmp", "/var/tmp"]
+    parent = next((path for path in parents if os.access(path, os.W_OK)), "/dev/shm")
+
+    root = os.path.abspath(os.path.join(parent, f"rialto-{os.environ['RIALTO_TASK']}-{token}"))
+    shutil.rmtree(root, ignore_errors=True)
+    os.mkdir(root, 0o755)
+    return root
+
+
+def _unpack(root: str, name: str, mode: int, content: bytes) -> None:
+    path = os.path.join(root, name)
+    os.makedirs(path if stat.S_ISDIR(mode) else os.path.dirname(path), exist_ok=True)
+
+    if stat.S_ISLNK(mode):
+        os.symlink(content, path)
+    elif stat.S_ISREG(mode):
+        with open(path, "wb") as file:
+            file.write(content)
+        os.chmod(path, 0o755 if mode & stat.S_IXUSR else 0o644)
+
+
+def _enter(root: str, import_path: list[str], working_dir: str | None) -> None:
+    """Makes the files importable in this process and in its children."""
+    directories = [os.path.join(root, directory) for directory in import_path]
+    sys.path[:0] = directories
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [*directories, os.environ.get("PYTHONPATH")]))
+
+    if working_dir:
+        os.chdir(os.path.join(root, working_dir))
+        os.environ["PWD"] = os.getcwd()
+
+
 def main(requests: BinaryIO, replies: BinaryIO) -> None:
     os.register_at_fork(after_in_child=functools.partial(_disconnect, [requests, replies]))
-    sys.meta_path.insert(0, _Importer(_receive(requests)))
+    sources, token, count, import_path, working_dir = _receive(requests)
+    sys.meta_path.insert(0, _Importer(sources))
     worker = _Worker(replies)
+
+    if count:
+        root = _create_root(token)
+        for _ in range(count):
+            _unpack(root, *_receive(requests))
+        _enter(root, import_path, working_dir)
+
     while batch := _receive(requests):
         worker.run(batch)
     # Threads that the calls have left behind must not keep the process alive.
