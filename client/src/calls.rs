@@ -11,6 +11,7 @@ mod log_search;
 mod results;
 mod rights;
 mod routes;
+mod runs;
 mod secrets;
 mod snapshots;
 mod tasks;

@@ -71,6 +71,18 @@ pub enum Job {
     /// Run a batch or scheduled service once, now.
     #[command(name = "run", alias = "dispatch", after_help = "Example:\n  rialto job run shop.report --wait")]
     Dispatch(Dispatch),
+    /// Cancel a run, or one of its tasks. A schedule goes on.
+    #[command(after_help = "Examples:\n  rialto job cancel sweep\n  rialto job cancel etl.transform.3")]
+    Cancel(Cancel),
+}
+
+#[derive(Debug, Group)]
+pub struct Cancel {
+    /// Run or task to cancel. An app or a service stands for its unfinished runs.
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    #[command(flatten)]
+    pub waiting: super::Waiting,
 }
 
 #[derive(Debug, Group)]

@@ -12,7 +12,7 @@ use super::deadline::follow_within;
 use super::ps::state;
 use super::schedules;
 use super::wait::{is_failed, retry};
-use crate::args::Job;
+use crate::args::{Dispatch, Job};
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
 use crate::output::{Output, report};
@@ -20,12 +20,16 @@ use crate::output::{Output, report};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub async fn job(client: &Client, out: Output, job: Job) -> Result<Exit, Failure> {
-    let dispatch = match job {
-        Job::Dispatch(dispatch) => dispatch,
+    match job {
         Job::Ls { name, all_namespaces } => {
-            return schedules::list(client, out, name.as_deref(), all_namespaces).await.map(|()| Exit::Done);
+            schedules::list(client, out, name.as_deref(), all_namespaces).await.map(|()| Exit::Done)
         }
-    };
+        Job::Dispatch(dispatch) => run_now(client, out, dispatch).await,
+        Job::Cancel(cancel) => super::job_cancel::cancel(client, out, cancel).await,
+    }
+}
+
+async fn run_now(client: &Client, out: Output, dispatch: Dispatch) -> Result<Exit, Failure> {
     let Some((app, service)) = dispatch.name.split_once('.') else {
         return Err(Failure::usage(format!("'{}' is not a service", dispatch.name)).hint("expected APP.SERVICE"));
     };

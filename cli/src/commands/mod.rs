@@ -37,6 +37,7 @@ mod in_use;
 mod inspect;
 mod invite;
 mod job;
+mod job_cancel;
 mod lock;
 mod lock_program;
 mod lock_session;

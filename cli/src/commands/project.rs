@@ -74,6 +74,7 @@ fn names(command: &mut CliCommand) -> Vec<(&mut String, usize)> {
         CliCommand::Events(events) => events.name.iter_mut().collect(),
         CliCommand::Exec(exec) => vec![&mut exec.task],
         CliCommand::Explain(explain) => vec![&mut explain.name],
+        CliCommand::Job(Job::Cancel(cancel)) => vec![&mut cancel.name],
         CliCommand::Job(Job::Dispatch(dispatch)) => vec![&mut dispatch.name],
         CliCommand::Job(Job::Ls { name, .. }) => name.iter_mut().collect(),
         CliCommand::Logs(logs) => vec![&mut logs.name],

@@ -10,6 +10,7 @@
 //! - `autoscale`: the size of a service, from its CPU use. `resize`: the size of its tasks.
 //! - [`cron`] and [`mod@array`]: schedules and job arrays. `overlap`: requested runs of a schedule.
 //!   `last_run`: the result of a schedule's latest run.
+//! - `run`: the state and the result of a job's run.
 //! - `backups`: when the backup of a volume is due, retried or overdue.
 //! - [`repository`]: which backup is the latest, which ones go, and what a check reads.
 //! - `certificates`: the time, the challenge and the machine of the next order for a certificate.
@@ -43,6 +44,7 @@ pub mod repository;
 pub(crate) mod resize;
 pub mod rollout;
 mod rounds;
+pub(crate) mod run;
 pub(crate) mod slot;
 pub mod snapshots;
 mod surplus;

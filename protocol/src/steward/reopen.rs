@@ -9,7 +9,7 @@ use crate::ledger::index::ClaimEntry;
 use crate::model::{Outcome, ServiceSpec};
 
 /// Among the outcomes of one attempt, that with the greatest revision wins.
-const WITHDRAWN: u64 = u64::MAX;
+pub(crate) const WITHDRAWN: u64 = u64::MAX;
 /// The time after which the slot of a withdrawn outcome is looked at again, in ms.
 pub(super) const LOOK_MS: u64 = 200;
 

@@ -85,6 +85,7 @@ mod roles;
 mod round_trips;
 mod route_list;
 mod routes;
+mod runs;
 mod samples;
 mod schedules;
 mod screening;

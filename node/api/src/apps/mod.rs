@@ -7,7 +7,7 @@
 //! - `image_volumes` notes the anonymous volumes that images declare.
 //! - `rollouts` controls rolling updates, `runs` starts one-off runs, and `stops` stops and starts services.
 //! - `revisions` compares the revisions of an app, and `schedules` lists its next runs.
-//! - `results` waits for the result of a change.
+//! - `results` waits for the result of a change. `job_runs` reads, awaits and cancels the runs of jobs.
 //! - `events` streams an app's events, and `explain` reports why its tasks are pending.
 
 pub mod admission;
@@ -16,6 +16,7 @@ pub mod events;
 pub mod explain;
 pub mod followed_images;
 pub mod image_volumes;
+pub mod job_runs;
 mod missing_images;
 mod overload;
 pub mod resolve;

@@ -42,6 +42,7 @@ pub mod backup_record;
 pub mod backup_target;
 pub mod backup_task;
 pub mod build_task;
+mod cancellation;
 pub mod certificate;
 pub mod change;
 #[doc(hidden)]

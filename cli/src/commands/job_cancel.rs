@@ -1,0 +1,1 @@
+//! `rialto job cancel`: cancels a run or one of its tasks.

@@ -1,0 +1,1 @@
+//! Reads, awaits and cancels the runs of an app's jobs.

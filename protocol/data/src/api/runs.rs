@@ -1,0 +1,166 @@
+//! The runs of jobs, and their results.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The response of `GET /v1/apps/{app}/runs`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Build)]
+#[non_exhaustive]
+pub struct JobRuns {
+    pub runs: Vec<JobRun>,
+}
+
+/// One run of a job. Times are in ms since the Unix epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Build)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobRun {
+    /// `APP` for a single run, `APP.SERVICE` for the run that a deploy starts, and else `APP.SERVICE.RUN`.
+    pub name: String,
+    pub app: String,
+    pub service: String,
+    /// The last part of the name of a scheduled or requested run.
+    pub run: Option<String>,
+    /// Tells the run from others that have had its name.
+    pub id: String,
+    /// Who asked for the run. For a scheduled run, it is who deployed the job. It is empty if that is unknown.
+    pub user: String,
+    /// When the run was requested or due.
+    pub submitted_at_ms: u64,
+    /// When its first task started. Machines forget that about an hour after a task's end.
+    pub started_at_ms: Option<u64>,
+    /// When its last task ended, once the run has ended.
+    pub ended_at_ms: Option<u64>,
+    pub state: JobState,
+    /// What the run waits for, or why it has not succeeded.
+    pub reason: Option<String>,
+    /// Whether it waits for a job that has failed or was cancelled, so that it cannot go on without a user.
+    pub blocked: bool,
+    pub counts: TaskCounts,
+    /// Its tasks, in the order of their indexes.
+    pub tasks: Vec<JobTask>,
+}
+
+/// One task of a run. Times are in ms since the Unix epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Build)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobTask {
+    /// `APP.SERVICE.SLOT`.
+    pub task: String,
+    pub slot: String,
+    /// Its number in the run, from 1. It is 0 for the task of a global job.
+    pub index: u32,
+    pub state: JobState,
+    /// The number of its latest attempt, or 0.
+    pub attempt: u32,
+    /// The name of that attempt's machine.
+    pub machine: Option<String>,
+    pub exit_code: Option<i32>,
+    /// Why it has not succeeded.
+    pub reason: Option<String>,
+    /// When its first attempt started.
+    pub started_at_ms: Option<u64>,
+    pub ended_at_ms: Option<u64>,
+}
+
+/// The number of a run's tasks in each state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Build)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TaskCounts {
+    pub queued: u32,
+    pub running: u32,
+    pub succeeded: u32,
+    pub failed: u32,
+    pub cancelled: u32,
+}
+
+/// The state of a run, or of one of its tasks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum JobState {
+    /// It waits for a machine, a dependency or its turn.
+    #[default]
+    Queued,
+    Running,
+    /// Every task has ended by itself with code 0.
+    Succeeded,
+    /// A task has failed or was lost, and has no retries left.
+    Failed,
+    /// A task was stopped or cancelled before its end, whatever its exit code.
+    Cancelled,
+    /// A state from a later version. It is no success.
+    #[serde(other)]
+    Unknown,
+}
+
+/// The body of `POST /v1/apps/{app}/cancel`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Build)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct CancelBody {
+    /// An idempotency key of 32 hexadecimal digits, chosen by the client.
+    #[schemars(regex(pattern = super::CHANGE_PATTERN))]
+    pub change: String,
+    /// `SERVICE`, `SERVICE.RUN` or `SERVICE.SLOT`. The default is all unfinished runs of the app.
+    #[serde(default)]
+    pub name: Option<String>,
+}
+
+impl JobState {
+    /// The state as users read it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Queued => "queued",
+            Self::Running => "running",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    /// Whether the state is a result.
+    pub fn has_ended(self) -> bool {
+        !matches!(self, Self::Queued | Self::Running)
+    }
+}
+
+impl TaskCounts {
+    /// Counts tasks by their states.
+    pub fn of(states: impl IntoIterator<Item = JobState>) -> Self {
+        let mut counts = Self::default();
+        for state in states {
+            match state {
+                JobState::Queued => counts.queued += 1,
+                JobState::Running => counts.running += 1,
+                JobState::Succeeded => counts.succeeded += 1,
+                JobState::Failed | JobState::Unknown => counts.failed += 1,
+                JobState::Cancelled => counts.cancelled += 1,
+            }
+        }
+        counts
+    }
+
+    pub fn total(&self) -> u32 {
+        self.queued + self.running + self.succeeded + self.failed + self.cancelled
+    }
+}
+
+/// Lists the counts that are not 0, as in `38 succeeded, 2 failed`.
+impl std::fmt::Display for TaskCounts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let all = [
+            (self.succeeded, JobState::Succeeded),
+            (self.failed, JobState::Failed),
+            (self.cancelled, JobState::Cancelled),
+            (self.running, JobState::Running),
+            (self.queued, JobState::Queued),
+        ];
+        let present = all.into_iter().filter(|(count, _)| *count > 0);
+        let parts: Vec<String> = present.map(|(count, state)| format!("{count} {}", state.name())).collect();
+        f.write_str(&parts.join(", "))
+    }
+}

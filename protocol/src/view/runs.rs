@@ -1,0 +1,364 @@
+//! Lists the runs of jobs, and finds those that a name means. `steward::run` judges their tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::View;
+use super::failed_jobs::ending;
+use crate::api::{JobRun, JobState, JobTask, TaskCounts};
+use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
+use crate::brain::{revision_of, steward};
+use crate::ledger::Document;
+use crate::ledger::change::ClassifiedChange;
+use crate::ledger::index::Slots;
+use crate::membership::State;
+use crate::model::change::ChangeKind;
+use crate::model::schedule::instant_of;
+use crate::model::{Condition, ServiceSpec};
+use crate::steward::run::{Job, Verdict, state_of};
+use crate::steward::{array, cron};
+
+static NO_CLAIMS: Slots = Slots::new();
+
+/// Who asked for a run, and when, in ms since the Unix epoch.
+type Submission = (String, u64);
+
+impl View<'_> {
+    /// The runs that the ledger has of one app, or of all apps in the view's namespace. Those of a job are listed with
+    /// the oldest first.
+    pub fn runs(&self, app: Option<&str>) -> Vec<JobRun> {
+        let mut runs = Vec::new();
+        for (_, document) in self.living_of(app).filter(|(app, _)| !app.is_framework()) {
+            for (name, service) in &document.spec.services {
+                runs.extend(self.runs_of(document, name, service));
+            }
+        }
+        runs
+    }
+
+    /// The runs that a name means. `APP` and `APP.SERVICE` mean the latest run of each job. The name of a task means
+    /// its run, reduced to that task.
+    pub fn runs_named(&self, name: &str) -> Vec<JobRun> {
+        let mut runs = self.runs_under(name);
+        runs.reverse();
+        runs.dedup_by(|earlier, later| earlier.service == later.service);
+        runs.reverse();
+        runs
+    }
+
+    /// Like [`View::runs_named`], with the earlier runs of each job too.
+    pub fn runs_under(&self, name: &str) -> Vec<JobRun> {
+        let mut parts = name.splitn(3, '.');
+        let (app, service, last) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
+        let Some((_, document)) = self.living_of(Some(app)).next() else { return Vec::new() };
+
+        let jobs = document.spec.services.iter().filter(|(name, _)| service.is_none_or(|only| only == *name));
+        let runs = jobs.flat_map(|(name, spec)| self.runs_of(document, name, spec));
+        let narrow = |run: JobRun| match last {
+            Some(slot) if run.run.as_deref() != Some(slot) => only_task(run, slot),
+            _ => Some(run),
+        };
+        runs.filter_map(narrow).collect()
+    }
+
+    /// By service, the slots of the unfinished tasks under a name. `None` if the name means no run.
+    pub fn tasks_to_cancel(&self, name: &str) -> Option<BTreeMap<String, Vec<String>>> {
+        let mut runs = self.runs_under(name);
+        if runs.is_empty() {
+            return None;
+        }
+
+        // `APP.SERVICE` is also the full name of the run that a deploy starts. That name must spare the job's other runs.
+        runs.retain(|run| !run.state.has_ended());
+        if runs.iter().any(|run| run.name == name) {
+            runs.retain(|run| run.name == name);
+        }
+
+        let mut slots: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for run in runs {
+            let unfinished = run.tasks.into_iter().filter(|task| !task.state.has_ended());
+            slots.entry(run.service).or_default().extend(unfinished.map(|task| task.slot));
+        }
+        Some(slots)
+    }
+
+    /// The runs of one service, oldest first.
+    pub(super) fn runs_of(&self, document: &Document, name: &str, spec: &ServiceSpec) -> Vec<JobRun> {
+        let is_job = (spec.is_batch() || document.spec.single_run) && spec.sidecar_of().is_none();
+        if !is_job && !document.runs.contains_key(name) {
+            return Vec::new();
+        }
+
+        let outcomes = document.outcomes_by_slot(name);
+        let is_away = |machine: &PeerId| self.brain.members().state(machine) > State::Suspect;
+        let mut job = Job {
+            spec,
+            revision: revision_of(document, name, spec),
+            claims: self.brain.index().slots(&document.app, name).unwrap_or(&NO_CLAIMS),
+            outcomes: outcomes.as_deref(),
+            is_away: &is_away,
+        };
+
+        let shown = steward::shown_slots(&self.brain.env, &document.app, document, name, spec);
+        let wanted: BTreeSet<&str> = shown.iter().map(String::as_str).collect();
+        let mut members = scheduled_runs(&job, &wanted);
+        for slot in &shown {
+            let run = array::parts(slot).0;
+            if is_job || run.is_some() {
+                members.entry(run.map(String::from)).or_default().insert((array::parts(slot).1, slot.clone()));
+            }
+        }
+        if is_job && spec.replicas == 0 && spec.schedule.is_none() {
+            for slot in self.stopped_slots(document, name, &mut job) {
+                members.entry(None).or_default().insert((array::parts(&slot).1, slot));
+            }
+        }
+
+        let deploy = self.deployment(document, name, job.revision);
+        let requesters = self.requesters(document, name);
+        let mut runs = Vec::new();
+        for (run, slots) in members {
+            let judge = |(index, slot): (u32, String)| {
+                let verdict = job.task(&slot, wanted.contains(slot.as_str()));
+                self.job_task(format!("{}.{name}.{slot}", document.app.name), (index, slot), &verdict)
+            };
+            let tasks: Vec<JobTask> = slots.into_iter().map(judge).collect();
+
+            let requested = run.as_ref().and_then(|run| document.runs.get(name)?.get(run));
+            let submission = match (&run, requested) {
+                (Some(run), Some(request)) => (requesters.get(run).cloned().unwrap_or_default(), request.at),
+                (Some(run), None) => (deploy.0.clone(), instant_of(run).unwrap_or(0)),
+                (None, _) => deploy.clone(),
+            };
+            runs.push(self.job_run(document, (name, job.revision), run, submission, tasks));
+        }
+        runs.order_by_key(|run| run.submitted_at_ms);
+        runs
+    }
+
+    fn job_run(
+        &self,
+        document: &Document,
+        (service, revision): (&str, u64),
+        run: Option<String>,
+        (user, submitted_at_ms): Submission,
+        tasks: Vec<JobTask>,
+    ) -> JobRun {
+        let app = &document.app;
+        let name = match &run {
+            Some(run) => format!("{}.{service}.{run}", app.name),
+            None if document.spec.single_run && document.spec.services.len() == 1 => app.name.clone(),
+            None => format!("{}.{service}", app.name),
+        };
+        let id = cron::run_id(app, service, &run.clone().unwrap_or_else(|| format!("{revision:016x}")));
+
+        let mut found = build!(JobRun {
+            name,
+            app: app.name.clone(),
+            service: service.into(),
+            run,
+            id,
+            user,
+            submitted_at_ms,
+            tasks,
+            ..JobRun::default()
+        });
+        sum_up(&mut found);
+
+        if found.counts.queued > 0 {
+            let dependency = steward::blocking_dependency(&self.brain.env, document, service, &mut BTreeMap::new());
+            found.blocked = dependency.is_some() && self.awaits_broken_job(document, service);
+            found.reason = dependency.or_else(|| self.reasons(app, service).into_iter().next());
+        }
+        found
+    }
+
+    /// Whether a service depends on a job whose run can no longer succeed, also through other jobs that wait.
+    fn awaits_broken_job(&self, document: &Document, service: &str) -> bool {
+        let services = &document.spec.services;
+        let (mut seen, mut next) = (BTreeSet::from([service]), vec![service]);
+        while let Some(name) = next.pop() {
+            for (other, condition) in services.get(name).into_iter().flat_map(|spec| &spec.depends_on) {
+                let is_new = *condition == Condition::ServiceCompletedSuccessfully && seen.insert(other.as_str());
+                let Some(spec) = services.get(other).filter(|_| is_new) else { continue };
+
+                let counts = self.own_counts(document, other, spec);
+                if counts.failed + counts.cancelled > 0 {
+                    return true;
+                }
+                if counts.queued == counts.total() {
+                    next.push(other.as_str());
+                }
+            }
+        }
+        false
+    }
+
+    /// The states of the tasks in the run that a deploy has started.
+    pub(super) fn own_counts(&self, document: &Document, name: &str, spec: &ServiceSpec) -> TaskCounts {
+        let outcomes = document.outcomes_by_slot(name);
+        let is_away = |machine: &PeerId| self.brain.members().state(machine) > State::Suspect;
+        let mut job = Job {
+            spec,
+            revision: revision_of(document, name, spec),
+            claims: self.brain.index().slots(&document.app, name).unwrap_or(&NO_CLAIMS),
+            outcomes: outcomes.as_deref(),
+            is_away: &is_away,
+        };
+
+        let is_stopped = spec.replicas == 0 && spec.schedule.is_none();
+        let slots = match is_stopped {
+            true => self.stopped_slots(document, name, &mut job),
+            false => steward::shown_slots(&self.brain.env, &document.app, document, name, spec),
+        };
+        let own = slots.iter().filter(|slot| array::parts(slot).0.is_none());
+        TaskCounts::of(own.map(|slot| job.task(slot, !is_stopped).state))
+    }
+
+    fn job_task(&self, task: String, (index, slot): (u32, String), verdict: &Verdict<'_>) -> JobTask {
+        let Verdict { state, outcome, claim: entry, started_at } = *verdict;
+        let claim = entry.map(|entry| &*entry.claim);
+
+        // A cancellation is written before the task ends, so only the claim has that end.
+        let recorded = outcome.filter(|outcome| !outcome.is_cancelled() || claim.is_none());
+        let (attempt, machine, exit_code, ended_at) = match (recorded, entry) {
+            (Some(outcome), _) => (outcome.attempt, outcome.machine, outcome.exit_code, outcome.ended_at),
+            (None, Some(entry)) => {
+                (entry.claim.attempt, Some(entry.owner), entry.claim.exit_code, entry.claim.ended_at)
+            }
+            (None, None) => (0, None, None, None),
+        };
+        let ended_at = ended_at.max(outcome.and_then(|outcome| outcome.ended_at));
+
+        let cause = outcome.map_or(claim.and_then(|claim| claim.reason.as_deref()), |one| one.reason.as_deref());
+        let reason = match state {
+            JobState::Failed if outcome.is_some_and(|outcome| outcome.lost) => Some("its machine was lost".into()),
+            JobState::Failed if claim.is_some_and(|claim| claim.oom_killed) => Some("out of memory".into()),
+            JobState::Failed => Some(ending(exit_code, cause)),
+            JobState::Cancelled if outcome.is_none() && slot_is_own(&slot) => Some("the job was stopped".into()),
+            JobState::Cancelled => cause.map(String::from),
+            _ => None,
+        };
+
+        build!(JobTask {
+            task,
+            slot,
+            index,
+            state,
+            attempt,
+            machine: machine.map(|machine| self.name_of(&machine)),
+            exit_code,
+            reason,
+            started_at_ms: started_at,
+            ended_at_ms: ended_at.filter(|_| state.has_ended()),
+        })
+    }
+
+    /// The slots of the own run of a job that has no replicas.
+    fn stopped_slots(&self, document: &Document, name: &str, job: &mut Job<'_>) -> Vec<String> {
+        // The changes of a single run carry no requests, but its first change has its size.
+        let first_size = || {
+            let (change, _) = self.first_deploy(document)?;
+            let mut first = Document::new(document.app.clone());
+            first.apply(&change.value.bytes).ok()?;
+            Some(first.spec.services.get(name)?.replicas)
+        };
+        match document.app.is_drawn().then(first_size).flatten() {
+            Some(size) => array::slots(None, size).collect(),
+            None => job.find_stopped_run(name, document.results()),
+        }
+    }
+
+    /// The change that has given a job this revision.
+    fn deployment(&self, document: &Document, name: &str, revision: u64) -> Submission {
+        let request = document.results().requests().rev().find(|(_, request)| {
+            request.targets.get(name).is_some_and(|target| target.is_revised && target.revision == Some(revision))
+        });
+        match request {
+            Some((_, request)) => (request.author.clone(), request.at),
+            None => self.first_deploy(document).map(|(change, at)| (change.value.author, at)).unwrap_or_default(),
+        }
+    }
+
+    /// The change that has created an app, and its time.
+    fn first_deploy(&self, document: &Document) -> Option<(ClassifiedChange, u64)> {
+        let changes = self.brain.index().changes_of(&document.app);
+        let mut records: Vec<_> = changes.filter_map(|(owner, key)| self.brain.state().record(owner, key)).collect();
+        records.order_by_key(|record| record.stamp);
+
+        let mut decoded =
+            records.iter().filter_map(|record| Some((ClassifiedChange::decode(record.value.as_deref()?)?, record.stamp)));
+        decoded.find(|(change, _)| change.class.kind == ChangeKind::Deploy)
+    }
+
+    /// By the name of each requested run, who has asked for it. The name has the first digits of the change's ID.
+    fn requesters(&self, document: &Document, service: &str) -> BTreeMap<String, String> {
+        let Some(runs) = document.runs.get(service) else { return BTreeMap::new() };
+
+        let changes = self.brain.index().changes_of(&document.app).filter_map(|(owner, key)| {
+            let run = Some(format!("r{}", key.id.get(..7)?)).filter(|run| runs.contains_key(run))?;
+            let change = ClassifiedChange::decode(self.brain.state().record(owner, key)?.value.as_deref()?)?;
+            (change.class.kind == ChangeKind::Dispatch).then_some((run, change.value.author))
+        });
+        changes.collect()
+    }
+}
+
+fn slot_is_own(slot: &str) -> bool {
+    array::parts(slot).0.is_none()
+}
+
+/// By run, the index and the name of each slot. `None` is the job's own run.
+type Members = BTreeMap<Option<String>, BTreeSet<(u32, String)>>;
+
+/// The scheduled runs that have begun or were cancelled.
+fn scheduled_runs(job: &Job<'_>, wanted: &BTreeSet<&str>) -> Members {
+    let mut members = Members::new();
+    let mut sizes: BTreeMap<&str, u32> = BTreeMap::new();
+    for slot in job.claims.keys().chain(job.outcomes.into_iter().flat_map(BTreeMap::keys)) {
+        let (Some(run), index) = array::parts(slot) else { continue };
+        if instant_of(run).is_none() {
+            continue;
+        }
+        members.entry(Some(run.to_string())).or_default().insert((index, slot.clone()));
+
+        let stated = job.claims.get(slot).into_iter().flatten().map(|entry| entry.claim.of).max().unwrap_or(0);
+        let size = sizes.entry(run).or_default();
+        *size = stated.max(*size);
+    }
+
+    // Machines drop the claims of an old run one by one. The rest shows a result only if one of them is no success.
+    members.retain(|run, slots| {
+        let size = run.as_deref().and_then(|run| sizes.get(run)).copied().unwrap_or(0);
+        let is_telling = |slot: &str| wanted.contains(slot) || job.task(slot, false).state != JobState::Succeeded;
+        let is_due = || array::slots(run.as_deref(), size).any(|slot| wanted.contains(slot.as_str()));
+        slots.len() >= size as usize || slots.iter().any(|(_, slot)| is_telling(slot)) || is_due()
+    });
+    members
+}
+
+/// Derives a run's state, times and cause from its tasks.
+fn sum_up(run: &mut JobRun) {
+    run.counts = TaskCounts::of(run.tasks.iter().map(|task| task.state));
+    run.state = state_of(run.counts);
+    run.started_at_ms = run.tasks.iter().filter_map(|task| task.started_at_ms).min();
+    run.ended_at_ms = run.tasks.iter().filter_map(|task| task.ended_at_ms).max().filter(|_| run.state.has_ended());
+
+    let blamed = run.tasks.iter().find(|task| task.state == run.state && task.reason.is_some());
+    let cause = blamed.map(|task| match (&task.reason, run.state) {
+        (Some(reason), JobState::Failed) => format!("{}: {reason}", task.task),
+        (reason, _) => reason.clone().unwrap_or_default(),
+    });
+    if run.state.has_ended() || run.counts.queued == 0 {
+        run.reason = cause;
+        run.blocked = false;
+    }
+}
+
+/// Reduces a run to the task in `slot`, if it has that task.
+fn only_task(mut run: JobRun, slot: &str) -> Option<JobRun> {
+    run.tasks.retain(|task| task.slot == slot);
+    run.name = run.tasks.first()?.task.clone();
+    sum_up(&mut run);
+    Some(run)
+}
