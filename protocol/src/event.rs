@@ -248,6 +248,8 @@ pub enum ServiceAction {
     Start { service: Option<String> },
     /// Sets the named services to their specifications in `spec`.
     Deploy { spec: AppSpec, services: Vec<String> },
+    /// Cancels the unfinished tasks among these slots, which are listed by service.
+    Cancel { tasks: std::collections::BTreeMap<String, Vec<String>> },
 }
 
 impl From<Request> for ClientRequest {

@@ -106,7 +106,7 @@ pub(crate) fn due_beside(
     let is_earlier =
         |(instant, run): &(u64, Run)| *instant > soon || (*instant <= cursor && (!is_ahead || run.settled));
     let (earlier, begun): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        begun(now, spec, claims, is_lost).into_iter().partition(is_earlier);
+        begun(now, spec, (claims, &requested.cancelled), is_lost).into_iter().partition(is_earlier);
     due.sizes = begun.iter().chain(&earlier).map(|(instant, run)| (*instant, run.size)).collect();
 
     let backlog = Backlog { wall, cursor, schedule, instants, begun: &begun };
@@ -288,19 +288,29 @@ struct Run {
     size: u32,
 }
 
-/// Every run that has a claim.
-fn begun(now: Now, spec: &ServiceSpec, claims: &Slots, is_lost: impl Fn(&PeerId) -> bool) -> BTreeMap<u64, Run> {
-    let mut runs: BTreeMap<u64, Vec<&Vec<ClaimEntry>>> = BTreeMap::new();
-    for (slot, entries) in claims {
+/// Every run that has a claim or a cancelled task. `cancelled` has the times of the cancellations, by slot.
+fn begun(
+    now: Now,
+    spec: &ServiceSpec,
+    (claims, cancelled): (&Slots, &BTreeMap<&str, u64>),
+    is_lost: impl Fn(&PeerId) -> bool,
+) -> BTreeMap<u64, Run> {
+    let mut runs: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
+    let unclaimed = cancelled.keys().copied().filter(|slot| !claims.contains_key(*slot));
+    for slot in claims.keys().map(String::as_str).chain(unclaimed) {
         if let Some(instant) = array::instant(slot) {
-            runs.entry(instant).or_default().push(entries);
+            runs.entry(instant).or_default().push(slot);
         }
     }
-    let of = |tasks: Vec<&Vec<ClaimEntry>>| {
+    let of = |slots: Vec<&str>| {
+        let tasks: Vec<&[ClaimEntry]> =
+            slots.iter().map(|slot| claims.get(*slot).map_or(&[][..], Vec::as_slice)).collect();
         let stands = |entry: &&ClaimEntry| entry.claim.state.has_ended() || !is_lost(&entry.owner);
         let all = || tasks.iter().flat_map(|entries| entries.iter()).filter(stands);
         let live = all().any(|entry| !entry.claim.state.has_ended());
-        let done = tasks.iter().all(|entries| array::last(spec, entries.iter().filter(stands)).is_some());
+        let done = slots.iter().zip(&tasks).all(|(slot, entries)| {
+            (!live && cancelled.contains_key(*slot)) || array::last(spec, entries.iter().filter(stands)).is_some()
+        });
         // Take the size from the first claim, because the service's number may have changed.
         let first = tasks
             .iter()
@@ -310,7 +320,9 @@ fn begun(now: Now, spec: &ServiceSpec, claims: &Slots, is_lost: impl Fn(&PeerId)
         let whole = tasks.len() >= size as usize;
         // A task that ended while its clock was ahead has ended at an unknown time.
         let soon = now.wall.saturating_add(LATE_MS);
-        let ended = all().filter_map(|entry| entry.ended_at(now)).filter(|at| *at <= soon).max().unwrap_or(0);
+        let cancellations = slots.iter().filter_map(|slot| cancelled.get(*slot).copied());
+        let ends = all().filter_map(|entry| entry.ended_at(now)).chain(cancellations);
+        let ended = ends.filter(|at| *at <= soon).max().unwrap_or(0);
         Run { settled: done && whole, live, ended, size }
     };
     runs.into_iter().map(|(instant, tasks)| (instant, of(tasks))).collect()

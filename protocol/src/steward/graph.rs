@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 
 use crate::base::ids::PeerId;
 use crate::ledger::index::{ClaimEntry, Slots};
+use crate::model::job_state::JobState;
 use crate::model::{ClaimState, Condition, Outcome, ServiceSpec};
 
 use super::array;
+use super::run::Job;
 
 /// The state of a service that another service depends on.
 pub struct Dependency<'a> {
@@ -30,11 +32,17 @@ pub struct Dependency<'a> {
 pub fn has_begun(revision: u64, claims: &Slots, outcomes: &BTreeMap<String, Outcome>) -> bool {
     let is_of = |slot: &String| {
         let claimed = claims.get(slot).into_iter().flatten().map(|entry| (entry.claim.attempt, entry.claim.revision));
-        let attempts = || claimed.clone().chain(outcomes.get(slot).map(|outcome| (outcome.attempt, outcome.revision)));
+        let recorded = outcomes.get(slot).filter(|outcome| has_had_task(outcome));
+        let attempts = || claimed.clone().chain(recorded.map(|outcome| (outcome.attempt, outcome.revision)));
         let last = attempts().map(|(attempt, _)| attempt).max();
         attempts().any(|(attempt, of)| Some(attempt) == last && of == revision)
     };
     claims.keys().chain(outcomes.keys()).any(is_of)
+}
+
+/// A task can be cancelled before any machine has accepted it.
+fn has_had_task(outcome: &Outcome) -> bool {
+    outcome.machine.is_some() || !outcome.is_cancelled()
 }
 
 /// Describes what the dependent service is waiting for. `None` if the condition is met.
@@ -46,7 +54,10 @@ pub fn unmet(condition: Condition, other: &Dependency<'_>) -> Option<String> {
     }
     let failed = other.slots.iter().find_map(|slot| failure(condition, other, slot));
     Some(match (condition, failed) {
-        (_, Some((slot, code))) => format!("waiting for {name} to succeed, but {name}.{slot} exited with code {code}"),
+        (_, Some((slot, end))) => format!("waiting for {name} to succeed, but {name}.{slot} {end}"),
+        (Condition::ServiceCompletedSuccessfully, _) if other.spec.replicas == 0 => {
+            format!("waiting for {name} to succeed, but it was stopped")
+        }
         (Condition::ServiceStarted, _) => format!("waiting for {name} to start: {} of {of} started", of - missing),
         (Condition::ServiceHealthy, _) => format!("waiting for {name} to be healthy: {} of {of} healthy", of - missing),
         (Condition::ServiceCompletedSuccessfully, _) => {
@@ -67,32 +78,29 @@ fn holds(condition: Condition, other: &Dependency<'_>, slot: &str) -> bool {
     let runs = |entry: &ClaimEntry| entry.claim.state == ClaimState::Running;
     match condition {
         Condition::ServiceStarted => {
-            outcome.is_some() || current().any(|entry| runs(entry) || entry.claim.started_at.is_some())
+            outcome.is_some_and(has_had_task) || current().any(|entry| runs(entry) || entry.claim.started_at.is_some())
         }
         Condition::ServiceHealthy => {
             current().any(|entry| runs(entry) && entry.claim.health.serves() && !(other.is_away)(&entry.owner))
         }
         Condition::ServiceCompletedSuccessfully => {
-            let ended_well = |entry: &ClaimEntry| {
-                entry.claim.state == ClaimState::Exited && entry.claim.exit_code == Some(0) && other.spec.may_end()
-            };
-            match outcome {
-                Some(outcome) => outcome.exit_code == Some(0),
-                // A task that has succeeded runs again if its gang restarts.
-                None => current().any(ended_well) && !other.spec.restarts_together(),
-            }
+            let Dependency { spec, revision, claims, outcomes, is_away, .. } = *other;
+            Job { spec, revision, claims, outcomes, is_away }.task(slot, true).state == JobState::Succeeded
         }
     }
 }
 
-/// The slot and exit code of a task that has failed permanently.
-fn failure(condition: Condition, other: &Dependency<'_>, slot: &str) -> Option<(String, i32)> {
+/// The slot of a task that has ended for good without success, and how it has ended.
+fn failure(condition: Condition, other: &Dependency<'_>, slot: &str) -> Option<(String, String)> {
     if condition != Condition::ServiceCompletedSuccessfully {
         return None;
     }
     let outcome = other.outcomes?.get(slot).filter(|outcome| outcome.revision == other.revision)?;
+    if outcome.is_cancelled() {
+        return Some((slot.to_string(), "was cancelled".into()));
+    }
     let code = outcome.exit_code?;
-    (code != 0).then(|| (slot.to_string(), code))
+    (code != 0).then(|| (slot.to_string(), format!("exited with code {code}")))
 }
 
 /// The desired slots of a service that is neither global nor scheduled.

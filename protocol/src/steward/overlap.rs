@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::cron::{Due, LATE_MS};
 use super::reconcile::{Plan, Wait};
-use super::{array, slot};
+use super::{array, reopen, slot};
 use crate::base::ids::PeerId;
 use crate::base::order::OrderBy;
 use crate::base::time::Now;
@@ -36,6 +36,8 @@ pub(crate) struct RequestedRuns<'a> {
     latest: Option<(u64, &'a str)>,
     /// When the last task of a finished run ended, in ms since the Unix epoch.
     ended: u64,
+    /// The cancelled slots of all runs, under any policy, each with the time in ms since the Unix epoch.
+    pub(super) cancelled: BTreeMap<&'a str, u64>,
 }
 
 impl<'a> RequestedRuns<'a> {
@@ -70,6 +72,17 @@ impl<'a> RequestedRuns<'a> {
         found
     }
 
+    /// Adds the cancellations among a service's outcomes. Scheduled runs have no other outcomes.
+    pub(crate) fn note_cancellations(&mut self, outcomes: impl Iterator<Item = &'a Outcome>) {
+        // The overlap policy stops the runs that it replaces by itself.
+        let is_replaced = |outcome: &Outcome| outcome.reason.as_deref() == Some(StopReason::Replaced.words());
+        for outcome in outcomes.filter(|outcome| outcome.is_cancelled() && !is_replaced(outcome)) {
+            if outcome.revision != reopen::WITHDRAWN && array::parts(&outcome.slot).0.is_some() {
+                self.cancelled.insert(outcome.slot.as_str(), outcome.ended_at.unwrap_or(0));
+            }
+        }
+    }
+
     /// The time until which a requested run was active, in ms since the Unix epoch. `MAX` means that one still is.
     pub(super) fn busy_until(&self) -> u64 {
         if self.open.is_empty() { self.ended } else { u64::MAX }
@@ -90,6 +103,13 @@ impl<'a> RequestedRuns<'a> {
         is_lost: impl Fn(&PeerId) -> bool,
         plan: &mut Plan,
     ) {
+        // A cancelled task has its outcome before it has ended, and no other run may overlap with it.
+        let mut cancelled = self.cancelled.keys().filter_map(|slot| claims.get(*slot)).flatten();
+        let is_exclusive = spec.schedule.as_ref().is_some_and(|schedule| schedule.overlap != Overlap::Allow);
+        if is_exclusive && cancelled.any(|entry| !entry.claim.state.has_ended() && !is_lost(&entry.owner)) {
+            withhold(plan, |_| true);
+        }
+
         let Some(schedule) = spec.schedule.as_ref().filter(|_| !self.open.is_empty()) else { return };
         let entries = |slot: &String| claims.get(slot).map_or(&[][..], Vec::as_slice);
         let is_live = |entry: &ClaimEntry| !entry.claim.state.has_ended() && !is_lost(&entry.owner);
@@ -139,7 +159,8 @@ fn replaced_outcome(name: &str, entries: &[ClaimEntry], revision: u64) -> Outcom
         slot: name.into(),
         revision,
         attempt: last.map_or(0, |entry| entry.claim.attempt),
-        exit_code: last.and_then(|entry| entry.claim.exit_code),
+        // A task that exits with 0 when it is stopped has not succeeded.
+        exit_code: last.and_then(|entry| entry.claim.exit_code).filter(|code| *code != 0),
         lost: false,
         reason: Some(StopReason::Replaced.words().into()),
         ended_at: last.and_then(|entry| entry.claim.ended_at),

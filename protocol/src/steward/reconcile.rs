@@ -16,6 +16,7 @@ use super::cron::{self, Due};
 use super::overlap::RequestedRuns;
 use super::readiness::Readiness;
 use super::rollout::RolloutTimers;
+use super::run::Job;
 use super::slot::{Outdated, SlotContext, SlotStatus, end, loss_of, unwanted};
 use super::surplus::stop_surplus;
 use super::{array, gang, ordered, reopen, rounds};
@@ -197,6 +198,11 @@ pub(crate) fn reconcile_with(
     own_count.moving -= own_count.turns;
 
     let run_slots = pass.reconcile_runs(&mut count, &mut plan);
+    if spec.replicas == 0 && spec.is_batch() {
+        let is_away = &|machine: &PeerId| loss_of(cluster, spec, machine) == Loss::Lost;
+        let stopped = Job { spec, revision: work.revision, claims, outcomes: Some(work.outcomes), is_away };
+        plan.outcomes.extend(stopped.unrecorded_outcomes());
+    }
 
     let wanted: BTreeSet<&str> = own.iter().chain(&run_slots).map(String::as_str).collect();
     let displaced = stop_surplus(&work, &wanted, claims, cluster, readiness, &mut plan);
@@ -312,7 +318,7 @@ impl<C: ClusterState> Pass<'_, C> {
                 }
 
                 count.add_ended(spec, outcome.exit_code);
-                end(entries, StopReason::Duplicate, plan);
+                end(entries, if outcome.is_cancelled() { StopReason::Unwanted } else { StopReason::Duplicate }, plan);
                 return None;
             }
             if !is_current {
@@ -387,10 +393,14 @@ impl<C: ClusterState> Pass<'_, C> {
         let Work { spec, revision, .. } = *work;
         let is_lost = |machine: &PeerId| loss_of(cluster, spec, machine) == Loss::Lost;
         let mut slots = requested_slots(work);
-        let requested = RequestedRuns::new(now, spec, work.runs, |slot| work.outcomes.get(slot), claims);
+        let mut requested = RequestedRuns::new(now, spec, work.runs, |slot| work.outcomes.get(slot), claims);
 
         let mut scheduled = None;
         if let Some(schedule) = &spec.schedule {
+            // A run from before a change of the schedule is no longer due, but can still be cancelled.
+            requested.note_cancellations(work.outcomes.values());
+            requested.cancelled.keys().for_each(|slot| end(self.entries(slot), StopReason::Unwanted, plan));
+
             let due = cron::due_beside(now, spec, schedule, work.cursor, (claims, &requested), is_lost);
             self.follow_schedule(&due, count, plan);
             slots.extend(due.run.iter().chain(&due.replaced).flat_map(|instant| due.slots(*instant, spec)));

@@ -33,6 +33,10 @@ fn is_final(spec: &ServiceSpec, outcome: &Outcome, entries: &[ClaimEntry]) -> bo
     if !spec.may_end() {
         return false;
     }
+    // A user has decided, and not the restart policy.
+    if outcome.is_cancelled() {
+        return true;
+    }
     // A gang that restarts together has its outcomes as a whole.
     if outcome.exit_code == Some(0) || spec.restarts_together() {
         return true;

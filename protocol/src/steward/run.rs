@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{array, reopen};
-use crate::api::{JobState, TaskCounts};
+pub(crate) use super::reopen::WITHDRAWN;
+use super::{array, reopen, slot};
 use crate::base::ids::PeerId;
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::ledger::results::ResultLog;
+use crate::model::job_state::{JobState, TaskCounts};
 use crate::model::{ClaimState, Mode, Outcome, ServiceSpec};
 
 /// What the judge knows about one job.
@@ -42,7 +43,7 @@ impl<'a> Job<'a> {
 
         let held: Option<&'a Outcome> = self.outcomes.and_then(|all| all.get(slot));
         let outcome = held.filter(|held| match is_apart {
-            true => held.revision != reopen::WITHDRAWN,
+            true => held.revision != WITHDRAWN,
             false => held.revision == self.revision && reopen::withdrawal(self.spec, held, entries).is_none(),
         });
 
@@ -69,6 +70,41 @@ impl<'a> Job<'a> {
         let claim = last.or_else(|| attempts().max_by_key(|entry| (entry.claim.attempt, entry.owner)));
         let started_at = attempts().filter_map(|entry| entry.claim.started_at).min();
         Verdict { state, outcome, claim, started_at }
+    }
+
+    /// The outcome with which `user` cancels a task at the time `at`. `None` if the task has finished or is cancelled.
+    pub(crate) fn cancellation(&self, slot: &str, user: &str, at: u64) -> Option<Outcome> {
+        let verdict = self.task(slot, true);
+        if verdict.outcome.is_some() || verdict.state.has_ended() {
+            return None;
+        }
+
+        // Among the outcomes of a slot, that of the highest attempt counts.
+        let claimed = self.claims.get(slot).into_iter().flatten().map(|entry| entry.claim.attempt);
+        let held = self.outcomes.and_then(|all| all.get(slot)).map(|held| held.attempt.saturating_add(1));
+        Some(Outcome {
+            slot: slot.into(),
+            revision: self.revision,
+            attempt: claimed.chain(held).max().unwrap_or(0),
+            exit_code: None,
+            lost: false,
+            reason: Some(Outcome::cancellation_reason(user)),
+            ended_at: Some(at),
+            machine: verdict.claim.map(|entry| entry.owner),
+        })
+    }
+
+    /// The outcomes of the own run's tasks that have finished, and have none yet. A stop takes their slots away, and
+    /// their results must outlast their claims.
+    pub(super) fn unrecorded_outcomes(&self) -> Vec<Outcome> {
+        let own = self.claims.keys().filter(|name| array::parts(name).0.is_none());
+        let outcomes = own.filter_map(|name| {
+            let verdict = self.task(name, false);
+            let is_new = verdict.outcome.is_none() && matches!(verdict.state, JobState::Succeeded | JobState::Failed);
+            let is_lost = false;
+            verdict.claim.filter(|_| is_new).map(|last| slot::outcome(name, last, self.revision, is_lost))
+        });
+        outcomes.collect()
     }
 
     /// The slots of the job's own run that have a claim or an outcome.

@@ -12,7 +12,8 @@ use crate::view::{Finding, View, is_apart};
 impl View<'_> {
     /// Like [`View::apps`], with the failed runs of their schedules.
     pub fn app_list(&self) -> AppList {
-        build!(AppList { list: Apps { apps: self.apps() }, failed_runs: self.failed_runs(None) })
+        let failed_runs = self.failed_runs(None);
+        build!(AppList { list: Apps { apps: self.apps() }, failed_runs, unsuccessful_runs: self.unsuccessful_runs() })
     }
 
     /// The active schedules of the named app, or of all apps, whose latest run has failed.
@@ -65,7 +66,8 @@ impl View<'_> {
             // A later requested run replaces the result of the job's own tasks.
             false => latest.is_none() && spec.replicas > 0,
         };
-        let failed = outcomes().filter(|outcome| outcome.exit_code != Some(0) && counts(outcome));
+        let failed =
+            outcomes().filter(|outcome| outcome.exit_code != Some(0) && !outcome.is_cancelled() && counts(outcome));
         let outcome = needed.or(failed.max_by_key(|outcome| outcome.revision == revision))?;
         let is_outdated = !is_apart(&outcome.slot) && outcome.revision != revision;
         // The new revision runs the slot again, and its outcome then replaces this one.

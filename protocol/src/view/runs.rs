@@ -50,9 +50,10 @@ impl View<'_> {
     pub fn runs_under(&self, name: &str) -> Vec<JobRun> {
         let mut parts = name.splitn(3, '.');
         let (app, service, last) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
-        let Some((_, document)) = self.living_of(Some(app)).next() else { return Vec::new() };
+        let found = self.living_of(Some(app)).find(|(app, _)| !app.is_framework());
+        let Some((_, document)) = found else { return Vec::new() };
 
-        let jobs = document.spec.services.iter().filter(|(name, _)| service.is_none_or(|only| only == *name));
+        let jobs = document.spec.services.iter().filter(|(name, _)| service.is_none_or(|only| only == name.as_str()));
         let runs = jobs.flat_map(|(name, spec)| self.runs_of(document, name, spec));
         let narrow = |run: JobRun| match last {
             Some(slot) if run.run.as_deref() != Some(slot) => only_task(run, slot),
@@ -68,7 +69,7 @@ impl View<'_> {
             return None;
         }
 
-        // `APP.SERVICE` is also the full name of the run that a deploy starts. That name must spare the job's other runs.
+        // `APP.SERVICE` is also the full name of the run that a deploy starts. It must spare the other runs.
         runs.retain(|run| !run.state.has_ended());
         if runs.iter().any(|run| run.name == name) {
             runs.retain(|run| run.name == name);
@@ -82,8 +83,25 @@ impl View<'_> {
         Some(slots)
     }
 
+    /// The latest runs that have failed or cancelled tasks, without their tasks. Schedules are left out.
+    pub(super) fn unsuccessful_runs(&self) -> Vec<JobRun> {
+        let mut runs = Vec::new();
+        for (_, document) in self.living_of(None).filter(|(app, _)| !app.is_framework()) {
+            for (name, spec) in document.spec.services.iter().filter(|(_, spec)| spec.schedule.is_none()) {
+                // Most jobs succeed, and their outcomes show that at little cost.
+                if spec.replicas == 0 || document.outcomes_of(name).any(|outcome| !outcome.has_succeeded()) {
+                    runs.extend(self.runs_of(document, name, spec).pop());
+                }
+            }
+        }
+
+        runs.retain(|run| run.counts.failed + run.counts.cancelled > 0);
+        runs.iter_mut().for_each(|run| run.tasks = Vec::new());
+        runs
+    }
+
     /// The runs of one service, oldest first.
-    pub(super) fn runs_of(&self, document: &Document, name: &str, spec: &ServiceSpec) -> Vec<JobRun> {
+    fn runs_of(&self, document: &Document, name: &str, spec: &ServiceSpec) -> Vec<JobRun> {
         let is_job = (spec.is_batch() || document.spec.single_run) && spec.sidecar_of().is_none();
         if !is_job && !document.runs.contains_key(name) {
             return Vec::new();
@@ -109,7 +127,8 @@ impl View<'_> {
             }
         }
         if is_job && spec.replicas == 0 && spec.schedule.is_none() {
-            for slot in self.stopped_slots(document, name, &mut job) {
+            let stopped = self.stopped_slots(document, name, &mut job);
+            for slot in stopped {
                 members.entry(None).or_default().insert((array::parts(&slot).1, slot));
             }
         }
@@ -167,7 +186,10 @@ impl View<'_> {
 
         if found.counts.queued > 0 {
             let dependency = steward::blocking_dependency(&self.brain.env, document, service, &mut BTreeMap::new());
-            found.blocked = dependency.is_some() && self.awaits_broken_job(document, service);
+
+            // The next runs of a schedule may still satisfy its dependencies.
+            let is_scheduled = found.run.as_deref().is_some_and(|run| instant_of(run).is_some());
+            found.blocked = dependency.is_some() && !is_scheduled && self.awaits_broken_job(document, service);
             found.reason = dependency.or_else(|| self.reasons(app, service).into_iter().next());
         }
         found
@@ -195,7 +217,7 @@ impl View<'_> {
     }
 
     /// The states of the tasks in the run that a deploy has started.
-    pub(super) fn own_counts(&self, document: &Document, name: &str, spec: &ServiceSpec) -> TaskCounts {
+    fn own_counts(&self, document: &Document, name: &str, spec: &ServiceSpec) -> TaskCounts {
         let outcomes = document.outcomes_by_slot(name);
         let is_away = |machine: &PeerId| self.brain.members().state(machine) > State::Suspect;
         let mut job = Job {
@@ -206,7 +228,7 @@ impl View<'_> {
             is_away: &is_away,
         };
 
-        let is_stopped = spec.replicas == 0 && spec.schedule.is_none();
+        let is_stopped = spec.replicas == 0 && spec.schedule.is_none() && spec.may_end();
         let slots = match is_stopped {
             true => self.stopped_slots(document, name, &mut job),
             false => steward::shown_slots(&self.brain.env, &document.app, document, name, spec),
@@ -237,6 +259,7 @@ impl View<'_> {
             JobState::Failed => Some(ending(exit_code, cause)),
             JobState::Cancelled if outcome.is_none() && slot_is_own(&slot) => Some("the job was stopped".into()),
             JobState::Cancelled => cause.map(String::from),
+            JobState::Running => outcome.and_then(|cancellation| cancellation.reason.clone()),
             _ => None,
         };
 
@@ -286,8 +309,9 @@ impl View<'_> {
         let mut records: Vec<_> = changes.filter_map(|(owner, key)| self.brain.state().record(owner, key)).collect();
         records.order_by_key(|record| record.stamp);
 
-        let mut decoded =
-            records.iter().filter_map(|record| Some((ClassifiedChange::decode(record.value.as_deref()?)?, record.stamp)));
+        let mut decoded = records
+            .iter()
+            .filter_map(|record| Some((ClassifiedChange::decode(record.value.as_deref()?)?, record.stamp)));
         decoded.find(|(change, _)| change.class.kind == ChangeKind::Deploy)
     }
 
@@ -349,8 +373,8 @@ fn sum_up(run: &mut JobRun) {
         (Some(reason), JobState::Failed) => format!("{}: {reason}", task.task),
         (reason, _) => reason.clone().unwrap_or_default(),
     });
-    if run.state.has_ended() || run.counts.queued == 0 {
-        run.reason = cause;
+    if run.counts.queued == 0 {
+        run.reason = cause.filter(|_| run.state.has_ended());
         run.blocked = false;
     }
 }

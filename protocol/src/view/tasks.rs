@@ -218,11 +218,29 @@ impl View<'_> {
                     row.lost = outcome.lost;
                     row.done = true;
                 }
+                if let Some(cancellation) = self.cancellation_of(entry) {
+                    row.reason.clone_from(&cancellation.reason);
+                    row.done = true;
+                }
                 row
             }
             Finished::Outcome(app, service, outcome) => self.outcome_row(app, service, outcome),
             Finished::Framework(app, task) => self.unlisted_row(app, task),
         }
+    }
+
+    /// The cancellation that has stopped a claim.
+    fn cancellation_of(&self, entry: &ClaimEntry) -> Option<&Outcome> {
+        let claim = Some(&entry.claim).filter(|claim| claim.state == ClaimState::Stopped)?;
+        let task = &claim.task;
+        let document = self.brain.documents().get(&task.app)?;
+        let outcome = document.outcome(&task.service, &task.slot).filter(|outcome| outcome.is_cancelled())?;
+
+        let counts = match is_apart(&task.slot) {
+            true => outcome.revision != crate::steward::run::WITHDRAWN,
+            false => document.revisions.get(&task.service) == Some(&outcome.revision),
+        };
+        (counts && claim.attempt >= outcome.attempt).then_some(outcome)
     }
 
     /// The names of the system tasks and builds among the `rows` of one app or of all.
@@ -242,9 +260,11 @@ impl View<'_> {
         let claims = self.brain.index().slots(app, service)?.get(&outcome.slot)?;
         let is_it = |entry: &&ClaimEntry| {
             let claim = &entry.claim;
-            claim.state.has_ended()
-                && claim.state != ClaimState::Superseded
-                && (claim.attempt, claim.exit_code) == (outcome.attempt, outcome.exit_code)
+            // A cancellation is written before the task has an exit code.
+            let is_cancelled =
+                outcome.is_cancelled() && claim.state == ClaimState::Stopped && claim.attempt >= outcome.attempt;
+            let is_same = (claim.attempt, claim.exit_code) == (outcome.attempt, outcome.exit_code);
+            claim.state.has_ended() && claim.state != ClaimState::Superseded && (is_same || is_cancelled)
         };
         claims.iter().find(is_it).map(|entry| entry.claim.id)
     }
@@ -253,7 +273,12 @@ impl View<'_> {
     fn outcome_row(&self, app: &AppId, service: &str, outcome: &Outcome) -> TaskRow {
         let mut row = self.row(app, service, &outcome.slot);
         row.machine = outcome.machine.map(|peer| self.brain.state().machine_name(&peer));
-        row.state = if outcome.exit_code.is_some() { "exited" } else { "failed" }.into();
+        let state = match outcome.exit_code {
+            _ if outcome.is_cancelled() => ClaimState::Stopped,
+            Some(_) => ClaimState::Exited,
+            None => ClaimState::Failed,
+        };
+        row.state = state.word().into();
         row.attempt = outcome.attempt;
         row.exit_code = outcome.exit_code;
         row.lost = outcome.lost;

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Apps;
+use super::{Apps, JobRun};
 
 /// The response of `GET /v1/apps`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Build)]
@@ -15,6 +15,9 @@ pub struct AppList {
     /// The active schedules whose latest run has failed.
     #[serde(default)]
     pub failed_runs: Vec<FailedRun>,
+    /// The latest run of each job without a schedule, if it has failed or cancelled tasks. Its `tasks` are left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsuccessful_runs: Vec<JobRun>,
 }
 
 /// The response of `GET /v1/schedules`.

@@ -222,6 +222,8 @@ pub enum ResultBug {
     IgnoreReplacement,
     /// No change is judged, and none says what it waits for.
     NeverJudge,
+    /// A job that was stopped satisfies the services that wait for its success.
+    ReleaseAfterStop,
 }
 
 /// A bug in the keeper of a floating address.

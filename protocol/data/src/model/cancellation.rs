@@ -4,10 +4,11 @@
 //! again, like any other outcome. Its reason marks it, because [`Outcome`] is a closed type.
 
 use super::Outcome;
-use crate::wire::StopReason;
 
 /// The start of the reason of a cancellation. It is stored in documents, so it must not change.
 const CANCELLED_BY: &str = "cancelled by ";
+/// The reason of a task that a later run has replaced. It is stored too.
+pub(crate) const REPLACED: &str = "replaced by a later run of its schedule";
 /// The maximum length of the user's name in a cancellation, in characters. One change holds hundreds of outcomes.
 const USER_CHARS_MAX: usize = 80;
 
@@ -21,7 +22,7 @@ impl Outcome {
     /// Whether a user has cancelled the task, or a later run of its schedule has replaced it.
     #[doc(hidden)]
     pub fn is_cancelled(&self) -> bool {
-        let is_mark = |reason: &str| reason.starts_with(CANCELLED_BY) || reason == StopReason::Replaced.words();
+        let is_mark = |reason: &str| reason.starts_with(CANCELLED_BY) || reason == REPLACED;
         self.reason.as_deref().is_some_and(is_mark)
     }
 

@@ -13,6 +13,7 @@
 //! - The volumes, names and addresses of single replicas: `replica` and `template`.
 //! - Reservations that follow the measured use: [`auto_resources`].
 //! - Which services are servers, and which are jobs: `server`.
+//! - The states of a job's run: [`job_state`]. The outcomes that cancel its tasks: `cancellation`.
 //! - Disruption budgets: [`disruption`]. Sidecars and steps before a task: [`sidecar`].
 //! - Options that the closed types cannot hold: [`options`].
 //! - The volumes on a machine's disks: [`volume_scan`]. The bind mounts that hold data: `host_data`.
@@ -42,7 +43,7 @@ pub mod backup_record;
 pub mod backup_target;
 pub mod backup_task;
 pub mod build_task;
-mod cancellation;
+pub(crate) mod cancellation;
 pub mod certificate;
 pub mod change;
 #[doc(hidden)]
@@ -76,6 +77,7 @@ pub mod hold;
 mod host_data;
 pub mod host_namespace;
 pub mod images;
+pub mod job_state;
 pub mod kind;
 pub mod lease;
 pub mod limits;

@@ -314,7 +314,7 @@ impl StopReason {
             StopReason::GivenUp => "its volume was released, and another volume now has that name",
             StopReason::Unhealthy => "replaced because it was unhealthy",
             StopReason::Restarted => "restarted on request",
-            StopReason::Replaced => "replaced by a later run of its schedule",
+            StopReason::Replaced => crate::model::cancellation::REPLACED,
             StopReason::Overdue => "it ran for longer than its deadline",
             StopReason::Readdressed => "its machine's subnet conflicts with that of another machine",
         }

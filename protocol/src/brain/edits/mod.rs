@@ -47,6 +47,8 @@ pub(super) enum Purpose<'a> {
     Stop,
     /// The edit changes only replica counts, even if it holds a whole spec.
     Start,
+    /// The outcomes in the edit are cancellations.
+    Cancel,
 }
 
 /// Edits a document and writes the change as a record. Returns `false` if the edit changes nothing.
@@ -124,6 +126,10 @@ fn write_edit(
         Edit::Restart { service: Some(service) } => format!("restart {service}"),
         Edit::Restart { service: None } => "restart".to_string(),
         Edit::Delete => "remove".to_string(),
+        Edit::Outcomes { outcomes, .. } if purpose == Purpose::Cancel => {
+            let of = |(service, some): (&String, &Vec<_>)| format!("{} of {service}", some.len());
+            format!("cancel {}", outcomes.iter().map(of).collect::<Vec<_>>().join(", "))
+        }
         Edit::Outcomes { outcomes, cursors, .. } if outcomes.is_empty() => {
             format!("{} up to date", cursors.keys().cloned().collect::<Vec<_>>().join(", "))
         }

@@ -3,6 +3,7 @@
 //! A change is acknowledged when it is durable here and on two other peers. After one second it is acknowledged with
 //! the number of copies reached.
 //!
+//! - `cancel`: cancels the tasks of a run.
 //! - `dry_run`: makes the checks of a deploy without changing anything.
 //! - `rollout`: runs, restarts and rollout commands for a deployed service.
 //! - `features`: keeps the features that older peers would misread out of a mixed cluster.
@@ -12,6 +13,7 @@
 //! - `services`: stops, starts and deploys some services of an app.
 //! - `shipped`: refuses a spec whose shipped content no machine has.
 
+mod cancel;
 mod dry_run;
 mod features;
 mod images;

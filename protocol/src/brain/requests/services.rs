@@ -29,6 +29,7 @@ impl Requests {
                 ServiceAction::Stop { service } => self.scale(env, origin, app, service, 0, Purpose::Stop),
                 ServiceAction::Start { service } => self.start(env, origin, app, service.as_deref()),
                 ServiceAction::Deploy { spec, services } => self.deploy_some(env, origin, app, spec, &services),
+                ServiceAction::Cancel { tasks } => self.cancel(env, origin, app, &tasks),
             };
             env.cx.set_user(None);
             env.cx.set_payer(None);

@@ -8,7 +8,7 @@ use super::dependencies::{Start, await_recovery};
 use super::dormancy::Recheck;
 use super::sidecars::await_owners;
 use crate::base::ids::{AppId, PeerId};
-use crate::base::injected_bug::{InjectedBug, OutageBug};
+use crate::base::injected_bug::{InjectedBug, OutageBug, ResultBug};
 use crate::brain::env::{CLOCKS_AGREE_MS, Env};
 use crate::brain::rules::{self, NO_SLOTS, revision_of};
 use crate::brain::volumes;
@@ -19,6 +19,7 @@ use crate::model::{AppSpec, Claim, Condition, Mode, Outcome, Pace, ServiceSpec};
 use crate::steward::overlap::RequestedRuns;
 use crate::steward::readiness::Readiness;
 use crate::steward::reconcile::{ClusterState, Plan, Work, reconcile, reconcile_with};
+use crate::steward::run::Job;
 use crate::steward::{array, cron, graph, rollout};
 
 static NO_OUTCOMES: BTreeMap<String, Outcome> = BTreeMap::new();
@@ -262,7 +263,7 @@ fn unmet(env: &Env, app: &AppId, spec: &AppSpec, name: &str, condition: Conditio
 
     let is_away = |machine: &PeerId| env.peers.members().loss(env.cx.now(), machine, 0) != Loss::No;
     let outcomes = document.outcomes_by_slot(name);
-    let dependency = graph::Dependency {
+    let mut dependency = graph::Dependency {
         name,
         spec: service,
         revision: revision_of(document, name, service),
@@ -271,6 +272,18 @@ fn unmet(env: &Env, app: &AppId, spec: &AppSpec, name: &str, condition: Conditio
         slots: rules::wanted_slots(env, app, name, service),
         is_away: &is_away,
     };
+
+    // A stopped job wants no slots, but its run still has those that it was asked for.
+    let is_stopped_job = service.replicas == 0 && service.may_end() && service.schedule.is_none();
+    if is_stopped_job
+        && condition == Condition::ServiceCompletedSuccessfully
+        && env.cx.result_bug != Some(ResultBug::ReleaseAfterStop)
+    {
+        let graph::Dependency { spec, revision, claims, outcomes, is_away, .. } = dependency;
+        let mut job = Job { spec, revision, claims, outcomes, is_away };
+        dependency.slots = job.find_stopped_run(name, document.results());
+        dependency.revision = job.revision;
+    }
     graph::unmet(condition, &dependency)
 }
 
@@ -290,7 +303,8 @@ pub(crate) fn shown_slots(
     let cursor = env.state.cursor(document, name);
     let claims = env.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
     let now = env.majority_now();
-    let requested = RequestedRuns::new(now, service, runs, |slot| document.outcome(name, slot), claims);
+    let mut requested = RequestedRuns::new(now, service, runs, |slot| document.outcome(name, slot), claims);
+    requested.note_cancellations(document.outcomes_of(name));
     let is_lost = |machine: &PeerId| env.loss(service, machine) == Loss::Lost;
     let due = cron::due_beside(now, service, schedule, cursor, (claims, &requested), is_lost);
 
