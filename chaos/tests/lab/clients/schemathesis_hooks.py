@@ -82,7 +82,8 @@ def before_call(context, case, kwargs):
     if is_selected and case.meta.generation.mode.is_positive:
         make_plausible(case)
     case.query.pop("follow", None)
-    if case.path in ("/v1/apps/{app}/result", "/v1/apps/{app}/wait", "/v1/changes/{change}", "/v1/tasks/{task}"):
+    of_apps = ("/v1/apps/{app}/result", "/v1/apps/{app}/runs", "/v1/apps/{app}/wait")
+    if case.path in (*of_apps, "/v1/changes/{change}", "/v1/tasks/{task}"):
         case.query["timeout_ms"] = 1
     if "session" in (case.body if isinstance(case.body, dict) else ()):
         case.body["wait_ms"] = 0

@@ -318,6 +318,10 @@ pub async fn wait(
         return Err(problem);
     }
 
+    if until == Until::Succeeded {
+        job_runs::await_success(&api, &job_runs::full_name(&app, service.as_deref()), timeout_ms).await?;
+    }
+
     let target = Target::Tasks { app: app.clone(), service: service.clone(), slot: None };
     let check = |seen: &AppSnapshot| wait_outcome(seen, &target, service.as_deref(), until);
     let (tasks, down_machines) = match wait_for(&api, &app, timeout_ms, check).await? {
@@ -371,6 +375,8 @@ fn wait_outcome(seen: &AppSnapshot, target: &Target, service: Option<&str>, unti
     let is_reached = match until {
         Until::Running => is_running(target, app, &seen.rows),
         Until::Finished => is_finished(target, Some(app), &seen.rows),
+        // The runs have been awaited already.
+        Until::Succeeded => true,
     };
     if !is_reached {
         let claims = seen.claims.iter().map(|claim| &claim.row);

@@ -272,7 +272,9 @@ fn app_routes() -> Section {
         get("/v1/apps/{app}/wait", VIEWER, apps::wait).about(
             "Wait until an app runs or has finished. A wait for `running` ends when the most recently deployed \
              revision runs and passes its health check, if it has one. The status is 422 if the condition can \
-             never be met. Its `where` is `depends_on` if the cause is a job that has failed.",
+             never be met. Its `where` is `depends_on` if the cause is a job that has failed. `finished` also \
+             covers failed and stopped tasks. A wait for `succeeded` has the status 409 unless the latest run of each \
+             job succeeds.",
         ),
         get("/v1/changes/{change}", VIEWER, apps::results::of_change).about(
             "Wait for the [result](apps/results.md) of a change. `{change}` is its ID, or its first or last digits. \
@@ -300,6 +302,12 @@ fn app_routes() -> Section {
             .about("List or follow an app's events. See [App events](programs/api.md#app-events)."),
         post("/v1/apps/{app}/run", DEPLOYER, apps::rollouts::run)
             .about("Run a job once more. Its tasks are named `r` plus the first seven digits of `change`."),
+        get("/v1/apps/{app}/runs", VIEWER, apps::job_runs::list).about(
+            "Get the latest [run](programs/batch.md#runs-and-their-results) of each job, or wait for its result. A run \
+             is still `queued` or `running` after the timeout.",
+        ),
+        post("/v1/apps/{app}/cancel", DEPLOYER, apps::job_runs::cancel)
+            .about("Cancel runs, or one task of a run. `changed` is false if they had already ended."),
         post("/v1/runs", DEPLOYER, apps::runs::run)
             .returns::<(Reply<Changed>, Ndjson<LogLine>)>()
             .about("Start a single run. See [Runs and logs](programs/api.md#runs-and-logs)."),

@@ -16,7 +16,8 @@ pub fn blocked<'a>(
     rows: &'a [TaskRow],
     claims: impl Iterator<Item = &'a TaskRow>,
 ) -> Option<Problem> {
-    let has_failed = |row: &&TaskRow| row.done && row.exit_code != Some(0) && array::parts(&row.slot).0.is_none();
+    let has_succeeded = |row: &TaskRow| row.exit_code == Some(0) && row.state != "stopped";
+    let has_failed = |row: &&TaskRow| row.done && !has_succeeded(row) && array::parts(&row.slot).0.is_none();
     let failed: BTreeMap<&str, &TaskRow> = rows.iter().filter(has_failed).map(|row| (&*row.service, row)).collect();
     if failed.is_empty() {
         return None;
@@ -46,6 +47,7 @@ pub fn blocked<'a>(
 fn problem(service: &str, job: &TaskRow) -> Problem {
     let TaskRow { app, task, .. } = job;
     let end = match (job.exit_code, &job.reason) {
+        (_, Some(reason)) if job.state == "stopped" => reason.clone(),
         (Some(code), _) => format!("it exited with code {code}"),
         (None, reason) => reason.clone().unwrap_or_else(|| "it did not finish".into()),
     };

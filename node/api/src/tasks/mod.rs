@@ -49,6 +49,7 @@ pub const WAIT_MS_MAX: u64 = 600_000;
 pub enum Until {
     Running,
     Finished,
+    Succeeded,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -110,10 +111,13 @@ pub async fn one(
             .at("task")
             .hint("name a task as APP.SERVICE.SLOT"));
     };
+    if options.wait == Some(Until::Succeeded) {
+        crate::apps::job_runs::await_success(&api, &name, options.timeout_ms).await?;
+    }
     let row_of =
         |seen: &AppSnapshot| present(seen.rows.iter().filter(|row| target.means(row))).into_values().next().cloned();
     let row = match options.wait {
-        None => row_of(&api.watch(&scope).await?.seen),
+        None | Some(Until::Succeeded) => row_of(&api.watch(&scope).await?.seen),
         Some(until) => {
             wait(&api, &scope, options.timeout_ms, |seen| match row_of(seen) {
                 None => Some(None),

@@ -31,6 +31,7 @@ const EXPECTED: &str = "
     DELETE /v1/apps/{app}                     deployer
     GET    /v1/apps/{app}/backups             deployer
     POST   /v1/apps/{app}/backups             deployer
+    POST   /v1/apps/{app}/cancel              deployer
     POST   /v1/apps/{app}/check               deployer
     POST   /v1/apps/{app}/deploy              deployer
     GET    /v1/apps/{app}/definition          deployer
@@ -48,6 +49,7 @@ const EXPECTED: &str = "
     GET    /v1/apps/{app}/rollout             viewer
     POST   /v1/apps/{app}/rollout             deployer
     POST   /v1/apps/{app}/run                 deployer
+    GET    /v1/apps/{app}/runs                viewer
     POST   /v1/apps/{app}/scale               deployer
     GET    /v1/apps/{app}/schedules           viewer
     GET    /v1/apps/{app}/secrets             viewer
