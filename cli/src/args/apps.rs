@@ -197,11 +197,11 @@ Examples:
   rialto wait job --timeout 1h               # until an app of batch services has finished
   rialto wait shop --change 5f3a09c2d1       # until a change has its result
 
-The exit code is 6 on timeout. It is 1 if a finished task failed, if the named task failed instead
-of running, or if a service depends on a job that has failed. With --change, the exit code is that
-of the command that made the change.")]
+The exit code is 6 on timeout. It is 1 if a job's latest run has failed or was cancelled, if the
+named task failed instead of running, or if a service depends on a job that has failed. With
+--change, the exit code is that of the command that made the change.")]
 pub struct Wait {
-    /// App, service or task.
+    /// App, service, run or task.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]", required_unless_present = "change")]
     pub name: Option<String>,
     /// Wait for the result of this change; with APP, the ID's last digits are enough.

@@ -16,7 +16,7 @@ Examples:
   rialto stop run-3f9a2c71d0    # a task started by rialto run
 
 The app stays deployed, and `rialto start` undoes the stop. The command waits until the tasks have
-stopped.")]
+stopped. A schedule's active runs go on; `rialto job cancel` ends them.")]
 pub struct Stop {
     /// Apps or services to stop [default: the app of the Compose file in the current directory].
     #[arg(value_name = "APP[.SERVICE]")]

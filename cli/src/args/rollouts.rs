@@ -81,8 +81,12 @@ pub struct Cancel {
     /// Run or task to cancel. An app or a service stands for its unfinished runs.
     #[arg(value_name = "NAME")]
     pub name: String,
-    #[command(flatten)]
-    pub waiting: super::Waiting,
+    /// Do not wait for the tasks to stop.
+    #[arg(short, long)]
+    pub detach: bool,
+    /// Maximum time to wait.
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = crate::human::duration)]
+    pub timeout: std::time::Duration,
 }
 
 #[derive(Debug, Group)]

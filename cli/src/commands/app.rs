@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_client::Client;
-use rialto_protocol::api::{AppList, SLEEPING, TaskRow, has_ended, listed, present};
+use rialto_protocol::api::{AppList, SLEEPING, TaskCounts, TaskRow, has_ended, listed, present};
 use rialto_protocol::model::ServiceSpec;
 use serde::Serialize;
 
@@ -26,6 +26,9 @@ struct Row<'a> {
     /// The scheduled services whose latest run has failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     failed_schedules: Vec<&'a str>,
+    /// By job, the tasks of a latest run in which some have failed or were cancelled.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    unsuccessful_runs: BTreeMap<&'a str, TaskCounts>,
     /// The services that sleep.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     sleeping: BTreeSet<&'a str>,
@@ -73,7 +76,18 @@ fn rows<'a>(apps: &'a AppList, tasks: &'a [TaskRow], all: bool) -> Vec<Row<'a>> 
         let failed_schedules = failed.map(|run| run.service.as_str()).collect();
         let sleeping = asleep.remove(app.app.as_str()).unwrap_or_default();
         let single_run = app.spec.single_run;
-        rows.push(Row { app: &app.app, services, running, desired, single_run, failed_schedules, sleeping });
+        let unsuccessful = apps.unsuccessful_runs.iter().filter(|run| run.app == app.app);
+        let unsuccessful_runs = unsuccessful.map(|run| (run.service.as_str(), run.counts)).collect();
+        rows.push(Row {
+            app: &app.app,
+            services,
+            running,
+            desired,
+            single_run,
+            failed_schedules,
+            unsuccessful_runs,
+            sleeping,
+        });
     }
     rows
 }
@@ -82,10 +96,18 @@ fn cells(row: &Row) -> Vec<String> {
     let marked = |name: &&str| match row.failed_schedules.contains(name) {
         true => format!("{name} (last run failed)"),
         false if row.sleeping.contains(name) => format!("{name} ({SLEEPING})"),
-        false => name.to_string(),
+        false => row.unsuccessful_runs.get(name).map_or_else(|| name.to_string(), |tasks| format!("{name} ({tasks})")),
     };
     let services: Vec<String> = row.services.iter().map(marked).collect();
-    vec![row.app.into(), format!("{}/{}", row.running, row.desired), services.join(", ")]
+
+    // "0/0" would look like a success.
+    let has_failure = row.unsuccessful_runs.values().any(|tasks| tasks.failed > 0);
+    let running = match row.desired {
+        0 if has_failure => "failed".into(),
+        0 if !row.unsuccessful_runs.is_empty() => "cancelled".into(),
+        desired => format!("{}/{desired}", row.running),
+    };
+    vec![row.app.into(), running, services.join(", ")]
 }
 
 async fn inspect(client: &Client, out: Output, name: &str) -> Result<(), Failure> {

@@ -1,7 +1,8 @@
 //! `rialto explain`: shows why tasks are pending, grouped by reason.
 
 use rialto_client::Client;
-use rialto_protocol::api::{Explanation, ServiceExplained};
+use rialto_protocol::api::{Explanation, JobRun, ServiceExplained, TaskCounts};
+use rialto_protocol::steward::array;
 
 use crate::args::Explain;
 use crate::exit::Failure;
@@ -15,11 +16,16 @@ const NAMES: usize = 8;
 pub async fn explain(client: &Client, out: Output, explain: Explain) -> Result<(), Failure> {
     let answer = client.explain(&explain.name).await?;
     answer.data.remarks.iter().for_each(|remark| report(one_line(remark)));
-    out.data(&answer, || shown(&answer.data))
+
+    // An explanation counts finished tasks without their results. An older peer has no more to tell.
+    let has_ended_tasks = answer.data.services.iter().any(|service| service.finished > 0 || service.wanted == 0);
+    let runs = if has_ended_tasks { client.runs(&explain.name, true).await.ok() } else { None };
+    let runs = runs.map(|answer| answer.data.runs).unwrap_or_default();
+    out.data(&answer, || shown(&answer.data, &runs))
 }
 
-/// Formats the whole explanation.
-pub fn shown(explained: &Explanation) -> String {
+/// Formats the whole explanation, with the results of the tasks of these runs.
+fn shown(explained: &Explanation, runs: &[JobRun]) -> String {
     let steward = match &explained.steward {
         Some(steward) if explained.by_steward => format!("steward {steward} looks after it"),
         Some(steward) => {
@@ -27,13 +33,27 @@ pub fn shown(explained: &Explanation) -> String {
         }
         None => "no steward yet".into(),
     };
-    let services = explained.services.iter().map(|service| self::service(&explained.app, service));
+    let services = explained.services.iter().map(|service| service_with(&explained.app, service, runs));
     std::iter::once(format!("{}: {}\n", one_line(&explained.app), one_line(&steward))).chain(services).collect()
 }
 
 /// Formats one service: its task counts and the reasons for pending tasks.
 pub fn service(app: &str, explained: &ServiceExplained) -> String {
-    let counts = [(explained.running, "running"), (explained.finished, "finished"), (explained.waiting, "pending")];
+    service_with(app, explained, &[])
+}
+
+fn service_with(app: &str, explained: &ServiceExplained, runs: &[JobRun]) -> String {
+    // An explanation leaves out the scheduled runs that have ended.
+    let is_past = |run: &JobRun| run.state.has_ended() && run.run.as_deref().and_then(array::instant).is_some();
+    let runs = runs.iter().filter(|run| run.service == explained.service && !is_past(run));
+    let ends = TaskCounts::of(runs.flat_map(|run| &run.tasks).map(|task| task.state));
+
+    let mut counts = vec![(explained.running, "running")];
+    match ends.failed + ends.cancelled {
+        0 => counts.push((explained.finished, "finished")),
+        _ => counts.extend([(ends.succeeded, "succeeded"), (ends.failed, "failed"), (ends.cancelled, "cancelled")]),
+    }
+    counts.push((explained.waiting, "pending"));
     let counts = counts.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!("{count} {state}"));
     let counts: Vec<String> = counts.collect();
     let counts = if counts.is_empty() { String::new() } else { format!(": {}", counts.join(", ")) };
@@ -140,12 +160,20 @@ mod tests {
 
     #[test]
     fn an_explanation_groups_tasks_and_machines() {
-        insta::assert_snapshot!(shown(&explanation()));
+        insta::assert_snapshot!(shown(&explanation(), &[]));
+    }
+
+    #[test]
+    fn finished_tasks_are_counted_by_result_if_some_have_failed() {
+        let array = ServiceExplained { wanted: 2, running: 0, finished: 2, ..explanation().services.remove(0) };
+        let run = serde_json::json!({ "service": "db", "tasks": [{ "state": "succeeded" }, { "state": "failed" }] });
+        let text = service_with("shop", &array, &[serde_json::from_value(run).unwrap()]);
+        assert!(text.contains("shop.db: 2 desired: 1 succeeded, 1 failed\n"), "{text}");
     }
 
     #[test]
     fn who_is_not_the_steward_says_so() {
         let explained = Explanation { by_steward: false, told_by: "m1".into(), services: vec![], ..explanation() };
-        insta::assert_snapshot!(shown(&explained));
+        insta::assert_snapshot!(shown(&explained, &[]));
     }
 }

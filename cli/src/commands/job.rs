@@ -1,4 +1,4 @@
-//! `rialto job`: lists schedules, and starts a run of a batch service.
+//! `rialto job`: lists schedules, and starts and cancels the runs of jobs.
 
 use std::time::Duration;
 
@@ -54,13 +54,26 @@ fn new_run() -> ChangeId {
 
 /// Waits until the tasks of one run have ended. The service's other runs do not matter.
 async fn wait_for(client: &Client, name: Name<'_>, run: &str) -> Result<Exit, Failure> {
+    let run_name = format!("{}.{run}", name.whole);
+    if let Some(exit) = super::job_result::wait_for_runs(client, &run_name).await? {
+        if exit == Exit::Done {
+            report(format!("{run_name} has succeeded"));
+        }
+        return Ok(exit);
+    }
+
+    // An older peer does not judge runs.
     loop {
         let rows = retry(async || client.tasks(Some(name.whole), true).await).await?.data.tasks;
         let is_of_run = |row: &&TaskRow| array::parts(&row.slot).0 == Some(run);
         let tasks: Vec<&TaskRow> = present(&rows).into_values().filter(is_of_run).collect();
         if !tasks.is_empty() && tasks.iter().all(|row| has_ended(row)) {
             tasks.iter().for_each(|row| report(format!("{} {}", row.task, state(row))));
-            return Ok(if tasks.iter().any(|row| is_failed(row)) { Exit::Failed } else { Exit::Done });
+            return Ok(if tasks.iter().any(|row| is_failed(row) || row.state != "exited") {
+                Exit::Failed
+            } else {
+                Exit::Done
+            });
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -1,1 +1,64 @@
 //! `rialto job cancel`: cancels a run or one of its tasks.
+
+use std::time::Duration;
+
+use rialto_client::{Client, new_change};
+use rialto_protocol::api::{Changed, JobRun, JobState, JobTask};
+use tokio::time::sleep;
+
+use super::deadline::Deadline;
+use super::wait::retry;
+use crate::args::Cancel;
+use crate::exit::{Exit, Failure, needing_upgrade};
+use crate::output::{Output, one_line, report};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub async fn cancel(client: &Client, out: Output, cancel: Cancel) -> Result<Exit, Failure> {
+    Deadline::enforce(cancel.timeout, async |deadline| {
+        let changed = request(client, &cancel.name).await?;
+        if !cancel.detach {
+            until_stopped(client, &cancel.name, deadline).await?;
+        }
+        report(format!("cancelled {}", cancel.name));
+        out.data(&changed, String::new).map(|()| Exit::Done)
+    })
+    .await
+}
+
+/// Cancels the unfinished tasks under a name. It fails if they have all ended by themselves.
+pub async fn request(client: &Client, name: &str) -> Result<Changed, Failure> {
+    let changed = match client.cancel(name, new_change()).await {
+        Ok(answer) => answer.data,
+        Err(error) => return Err(needing_upgrade(error, "this peer's version cannot cancel runs", "upgrade it")),
+    };
+    if changed.changed {
+        return Ok(changed);
+    }
+
+    // The jobs that depend on a run which has succeeded go on, and the user must learn that.
+    let runs = client.runs(name, false).await?.data.runs;
+    let has_own_result = |run: &JobRun| run.state.has_ended() && run.state != JobState::Cancelled;
+    match runs.first().filter(|_| runs.iter().all(has_own_result)) {
+        Some(run) => {
+            let message = format!("nothing to cancel: {} has already {}", run.name, run.state.name());
+            Err(Failure::new(Exit::Refused, one_line(&message)))
+        }
+        None => Ok(changed),
+    }
+}
+
+/// Waits until the cancelled tasks under a name have ended.
+pub async fn until_stopped(client: &Client, name: &str, deadline: &Deadline) -> Result<(), Failure> {
+    let is_stopping = |task: &&JobTask| task.state == JobState::Running && task.reason.is_some();
+    loop {
+        let runs = retry(async || client.runs(name, true).await).await?.data.runs;
+        let Some(task) = runs.iter().flat_map(|run| &run.tasks).find(is_stopping) else { return Ok(()) };
+
+        if deadline.left().is_zero() {
+            let message = format!("timed out: {} is cancelled, but has not stopped yet", task.task);
+            return Err(Failure::new(Exit::TimedOut, one_line(&message)));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

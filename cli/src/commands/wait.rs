@@ -5,14 +5,15 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use rialto_client::{Client, Error, Wait as Until, new_change};
-use rialto_protocol::api::{ChangeState, ErrorCode, SLEEPING, TaskRow, has_ended, present};
-use rialto_protocol::model::AppSpec;
+use rialto_protocol::api::{ChangeState, ErrorCode, JobRun, JobState, SLEEPING, TaskRow, has_ended, present};
+use rialto_protocol::model::{AppSpec, ServiceSpec};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::change::{ARRIVAL_MAX, Awaited, Before, Subject};
 use super::deadline::Deadline;
 use super::deploy::progress::is_up;
+use super::job_result::{current_runs, report_runs, settled};
 use super::ps::state;
 use crate::args::{self, Wait};
 use crate::exit::{Exit, Failure, needing_upgrade};
@@ -46,7 +47,26 @@ pub async fn wait(client: &Client, out: Output, wait: Wait, deadline: &Deadline)
         None if meant.all(|(_, service)| service.may_end()) => Until::Finished,
         None => Until::Running,
     };
+
+    let services = app.spec.services.iter().filter(|(service, _)| name.means(service));
+    let services: Vec<&ServiceSpec> = services.map(|(_, service)| service).collect();
+    let has_jobs = services.iter().any(|service| service.is_batch());
+    let has_only_jobs = has_jobs && services.iter().all(|service| service.is_batch());
+
+    // The peer judges the runs of jobs. The rows of their tasks decide only if it is too old for that.
+    let mut runs = if has_jobs { current_runs(client, name.whole, false).await? } else { None };
+    let is_judged = runs.is_some();
+    if let Some(runs) = runs.take_if(|runs| until == Until::Finished && has_only_jobs && !runs.is_empty()) {
+        let runs = settled(client, name.whole, runs, Some(deadline.left())).await?;
+        out.data(&rows_of(client, name, &runs).await?, String::new)?;
+        return Ok(report_runs(&runs));
+    }
+
     let mut rows = reached(client, name, until, deadline).await?;
+    if is_judged && name.slot.is_some() && rows.is_empty() {
+        let failure = Failure::new(Exit::NotFound, format!("{} not found, so its result is unknown", name.whole));
+        return Err(failure.hint(format!("see `rialto ps {}`", name.app)));
+    }
     let unstarted = unstarted_jobs(&app.spec, &rows);
     if name.slot.is_none() && !unstarted.is_empty() {
         explained(client, name.whole, until, until_started(client, name.app, &unstarted, deadline)).await?;
@@ -66,9 +86,36 @@ pub async fn wait(client: &Client, out: Output, wait: Wait, deadline: &Deadline)
     };
     let counts =
         until == Until::Finished || name.slot.is_some() || rows.iter().all(|row| has_ended(row) && is_job(row));
-    let failed: Vec<&TaskRow> = last.filter(|row| counts && is_failed(row)).collect();
+    let was_cut_short = |row: &TaskRow| {
+        !is_judged && row.state == "stopped" && app.spec.services.get(&row.service).is_some_and(ServiceSpec::is_batch)
+    };
+    let failed: Vec<&TaskRow> = last.filter(|row| counts && (is_failed(row) || was_cut_short(row))).collect();
     failed.iter().for_each(|row| report(format!("{} {}", row.task, state(row))));
-    Ok(if failed.is_empty() { Exit::Done } else { Exit::Failed })
+    if !failed.is_empty() {
+        return Ok(Exit::Failed);
+    }
+
+    // A job that was stopped while it was queued has no row. Beside servers that run, it does not matter.
+    let are_unscheduled_jobs = has_only_jobs && services.iter().all(|service| service.schedule.is_none());
+    if is_judged && (until == Until::Finished || are_unscheduled_jobs) {
+        let mut runs = client.runs(name.whole, false).await?.data.runs;
+        runs.retain(|run| run.state == JobState::Cancelled);
+        return Ok(report_runs(&runs));
+    }
+    if are_unscheduled_jobs && rows.is_empty() && services.iter().all(|service| service.replicas == 0) {
+        return Err(Failure::new(Exit::Failed, format!("{} is stopped, and none of its tasks has run", name.whole)));
+    }
+    Ok(Exit::Done)
+}
+
+/// The rows of the tasks of some runs.
+async fn rows_of(client: &Client, name: Name<'_>, runs: &[JobRun]) -> Result<Vec<TaskRow>, Error> {
+    let tasks: BTreeSet<&String> = runs.iter().flat_map(|run| &run.tasks).map(|task| &task.task).collect();
+    let mut rows = retry(async || client.tasks(Some(name.without_slot().whole), true).await).await?.data.tasks;
+    rows.retain(|row| tasks.contains(&row.task));
+
+    // The name of a task means only its latest attempt.
+    Ok(if name.slot.is_some() { present(&rows).into_values().cloned().collect() } else { rows })
 }
 
 /// Returns the named tasks once they have reached a state.

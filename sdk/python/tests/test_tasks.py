@@ -31,6 +31,14 @@ def test_a_run_can_be_entered_and_killed(cluster):
         task.exec(["true"])
 
 
+def test_a_task_that_exits_with_0_at_its_stop_has_not_succeeded(cluster):
+    task = cluster.run("host", ["sh", "-c", "trap 'exit 0' TERM; echo ready; while :; do sleep 0.1; done"])
+    next(task.follow())
+    task.kill()
+    with pytest.raises(rialto.TaskFailed, match="was stopped"):
+        task.wait()
+
+
 def test_a_run_that_cannot_start_says_why(cluster):
     with pytest.raises(rialto.ApiError, match="5000 cores") as raised:
         cluster.run("host", ["true"], cpus=5000)

@@ -69,7 +69,7 @@ class ChangeFailed(RialtoError):
 
 
 class TaskFailed(RialtoError):
-    """The task ended without an exit code, for example because it could not start."""
+    """The task ended without an exit code, for example because it could not start, or exited with 0 at a stop."""
 
 
 class TaskLost(TaskFailed):

@@ -73,12 +73,15 @@ class Task:
         """Waits for the task to end and returns its exit code, which is 128 + N after signal N.
 
         Raises `TaskLost` if its machine was lost, `TaskFailed` if it ended without an exit code, and `TimeoutError`.
+        It never returns 0 for a task that was stopped or cancelled, but raises `TaskFailed`.
         """
         status = self._wait("finished", timeout)
         if status.lost:
             raise errors.TaskLost(f"{self.name} was lost with {status.machine}; it may have run")
         if status.exit_code is None:
             raise errors.TaskFailed(f"{self.name} ended as {status.state}: {status.reason or 'it has no exit code'}")
+        if status.exit_code == 0 and status.state != "exited":
+            raise errors.TaskFailed(f"{self.name} was {status.state} before it had finished: {status.reason}")
         return status.exit_code
 
     def poll(self) -> int | None:
