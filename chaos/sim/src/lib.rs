@@ -19,6 +19,7 @@
 //! | The phase of ordered stops, also as a run of its own | [`stop_order`] |
 //! | The phase of block volumes, also as a run of its own | [`mirrors`] |
 //! | The phase of a gang that restarts together, also as a run of its own | [`gangs`] |
+//! | The phase of a job's run and its cancellation, also as a run of its own | [`job_runs`] |
 //! | The phase of unfit machines, also as a run of its own | [`fitness`] |
 //! | The phase of routes, also as a run of its own | [`routes`] |
 //! | Proxies, and the phase of sleeping services, also as a run of its own | [`sleep`] |
@@ -64,6 +65,7 @@ pub mod incidents;
 pub mod injected_bug;
 pub mod invariants;
 mod invitations;
+pub mod job_runs;
 mod joining;
 mod leases;
 mod links;

@@ -15,7 +15,7 @@
 //!
 //! The module `clones` checks [`ONE_IDENTITY`], `frameworks` checks [`FRAMEWORKS`], and `stop_order` checks
 //! [`STOP_ORDER`]. `copies` checks [`PRIMARY_ONLY`] and [`COPIES_KEPT`]. `floating` checks [`ONE_HOLDER`].
-//! `fitness` checks [`FIT_MACHINES`].
+//! `fitness` checks [`FIT_MACHINES`], and `job_runs` checks [`RUNS_TRUE`].
 //! `pools` checks [`POOL_MAX`], [`POOL_LEAKS`], [`POOL_OWN`] and [`POOL_VOLUMES`].
 //! `duties` checks [`NOTIFICATIONS`], [`SOURCES`], [`CERTIFICATES`], [`SCHEDULED_BACKUPS`], [`DRILLS`],
 //! [`FOLLOWED_IMAGES`], [`ONE_MOMENT`], [`RESTORES_END`], [`RESTORES_TRUE`],
@@ -135,6 +135,8 @@ pub const COPIES_KEPT: &str = "copies-kept";
 pub const ROUTES: &str = "routes-apart";
 /// No task starts before its dependencies are met.
 pub const GRAPH: &str = "graph-order";
+/// A run succeeds, and releases the jobs that depend on it, only if each task has ended by itself with code 0.
+pub const RUNS_TRUE: &str = "runs-true";
 /// No task is stopped before its dependents, and no sidecar before its owner.
 pub const STOP_ORDER: &str = "stop-order";
 /// No machine accepts a task that needs an ability which it lacks, and a lack that has passed keeps no task waiting.

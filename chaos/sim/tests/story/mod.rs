@@ -38,6 +38,7 @@ mod holds;
 mod images;
 mod incidents;
 mod invitations;
+mod job_runs;
 mod kinds;
 mod local_data;
 mod local_paths;
