@@ -12,6 +12,7 @@ mod log_search;
 mod results;
 mod rights;
 mod routes;
+mod runs;
 mod secrets;
 mod snapshots;
 mod tasks;

@@ -71,6 +71,22 @@ pub enum Job {
     /// Run a batch or scheduled service once, now.
     #[command(name = "run", alias = "dispatch", after_help = "Example:\n  rialto job run shop.report --wait")]
     Dispatch(Dispatch),
+    /// Cancel a run, or one of its tasks. A schedule goes on.
+    #[command(after_help = "Examples:\n  rialto job cancel sweep\n  rialto job cancel etl.transform.3")]
+    Cancel(Cancel),
+}
+
+#[derive(Debug, Group)]
+pub struct Cancel {
+    /// Run or task to cancel. An app or a service stands for its unfinished runs.
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    /// Do not wait for the tasks to stop.
+    #[arg(short, long)]
+    pub detach: bool,
+    /// Maximum time to wait.
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = crate::human::duration)]
+    pub timeout: std::time::Duration,
 }
 
 #[derive(Debug, Group)]

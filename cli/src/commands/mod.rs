@@ -37,6 +37,8 @@ mod in_use;
 mod inspect;
 mod invite;
 mod job;
+mod job_cancel;
+mod job_result;
 mod lock;
 mod lock_program;
 mod lock_session;

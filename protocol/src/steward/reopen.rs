@@ -9,7 +9,7 @@ use crate::ledger::index::ClaimEntry;
 use crate::model::{Outcome, ServiceSpec};
 
 /// Among the outcomes of one attempt, that with the greatest revision wins.
-const WITHDRAWN: u64 = u64::MAX;
+pub(crate) const WITHDRAWN: u64 = u64::MAX;
 /// The time after which the slot of a withdrawn outcome is looked at again, in ms.
 pub(super) const LOOK_MS: u64 = 200;
 
@@ -32,6 +32,10 @@ fn is_final(spec: &ServiceSpec, outcome: &Outcome, entries: &[ClaimEntry]) -> bo
     }
     if !spec.may_end() {
         return false;
+    }
+    // A user has decided, and not the restart policy.
+    if outcome.is_cancelled() {
+        return true;
     }
     // A gang that restarts together has its outcomes as a whole.
     if outcome.exit_code == Some(0) || spec.restarts_together() {

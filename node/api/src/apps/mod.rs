@@ -7,7 +7,7 @@
 //! - `image_volumes` notes the anonymous volumes that images declare.
 //! - `rollouts` controls rolling updates, `runs` starts one-off runs, and `stops` stops and starts services.
 //! - `revisions` compares the revisions of an app, and `schedules` lists its next runs.
-//! - `results` waits for the result of a change.
+//! - `results` waits for the result of a change. `job_runs` reads, awaits and cancels the runs of jobs.
 //! - `events` streams an app's events, and `explain` reports why its tasks are pending.
 
 pub mod admission;
@@ -16,6 +16,7 @@ pub mod events;
 pub mod explain;
 pub mod followed_images;
 pub mod image_volumes;
+pub mod job_runs;
 mod missing_images;
 mod overload;
 pub mod resolve;
@@ -317,6 +318,10 @@ pub async fn wait(
         return Err(problem);
     }
 
+    if until == Until::Succeeded {
+        job_runs::await_success(&api, &job_runs::full_name(&app, service.as_deref()), timeout_ms).await?;
+    }
+
     let target = Target::Tasks { app: app.clone(), service: service.clone(), slot: None };
     let check = |seen: &AppSnapshot| wait_outcome(seen, &target, service.as_deref(), until);
     let (tasks, down_machines) = match wait_for(&api, &app, timeout_ms, check).await? {
@@ -370,6 +375,8 @@ fn wait_outcome(seen: &AppSnapshot, target: &Target, service: Option<&str>, unti
     let is_reached = match until {
         Until::Running => is_running(target, app, &seen.rows),
         Until::Finished => is_finished(target, Some(app), &seen.rows),
+        // The runs have been awaited already.
+        Until::Succeeded => true,
     };
     if !is_reached {
         let claims = seen.claims.iter().map(|claim| &claim.row);
