@@ -35,6 +35,7 @@
 //! | `routing` | The routes of apps, their settings and their certificates |
 //! | `frameworks` | Frameworks, their groups, named tasks and events |
 //! | `tasks` | Task listings, logs, sessions and resource usage |
+//! | `outputs` | The output directories of jobs |
 //! | `forwarding` | The receivers of logs |
 //! | `images` | Image import, pull and transfer; registry credentials |
 //! | `files` | Copies of shipped content, and the placement of volumes before a deploy |
@@ -89,6 +90,7 @@ mod mirrors;
 mod namespaces;
 mod notify;
 mod openapi;
+mod outputs;
 mod pools;
 mod restore_holds;
 mod routes;

@@ -5,6 +5,7 @@ use std::fs::{self, DirEntry};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use rialto_data::base::ids::VolumeId;
 use rialto_data::model::app::NAMESPACE;
 use rialto_data::model::disk_use::{DiskMeasurement, DiskTargets, snapshots_id, written_file_id};
 use rialto_data::model::volume_scan::anonymous_id;
@@ -15,12 +16,15 @@ use crate::anonymous::AnonymousVolumes;
 use crate::block::is_block;
 use crate::caches::Caches;
 use crate::dir::{SHIPPED_PREFIX, TaskDir};
+use crate::outputs::Outputs;
 use crate::snapshots;
 use crate::volumes::{DATA, VOLUMES};
 
 /// The task directories and the image stores, relative to the data directory.
 pub(crate) const TASKS: &str = "executor/tasks";
 const IMAGES: &str = "executor/images";
+/// The key under which the outputs of all ended tasks are counted.
+const ENDED_OUTPUTS: VolumeId = VolumeId(*b"rialto outputs 1");
 
 /// Measures one namespace's data in a data directory. It reads every directory entry, so it may take long. Data that
 /// does not exist yet has the size 0.
@@ -49,13 +53,22 @@ pub fn measure(data: &Path, namespace: &str, targets: &DiskTargets) -> DiskMeasu
     for (id, content) in Caches::at(data).contents(namespace) {
         *measured.volumes.entry(id).or_default() += bytes_in(&content);
     }
+    for output in Outputs::at(data).list(namespace) {
+        // A running task is blamed for the growth of its own output.
+        let bytes = bytes_in(&output.data());
+        match measured.tasks.get_mut(&output.claim) {
+            Some(of_task) => *of_task += bytes,
+            None => *measured.volumes.entry(ENDED_OUTPUTS).or_default() += bytes,
+        }
+    }
     measured
 }
 
-/// The namespaces for which the machine keeps anonymous volumes or caches. They may have no task or named volume here.
+/// The namespaces for which the machine keeps anonymous volumes, caches or outputs. They may have no task or named
+/// volume here.
 pub fn keeping_namespaces(data: &Path) -> BTreeSet<String> {
     let anonymous = AnonymousVolumes::at(data).tasks().into_iter().map(|task| task.app.namespace);
-    anonymous.chain(Caches::at(data).namespaces()).collect()
+    anonymous.chain(Caches::at(data).namespaces()).chain(Outputs::at(data).namespaces()).collect()
 }
 
 /// The free bytes of the file systems that tasks write to. Reading them is cheap, and shows when to measure again.
@@ -80,7 +93,7 @@ fn entries(dir: &Path) -> impl Iterator<Item = DirEntry> + use<> {
 
 #[cfg(test)]
 mod tests {
-    use rialto_data::base::ids::{AppId, ClaimId, TaskId, VolumeId};
+    use rialto_data::base::ids::{AppId, ClaimId, TaskId};
 
     use super::*;
 

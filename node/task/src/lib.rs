@@ -15,6 +15,7 @@
 //! | `presence`, `anonymous` | Detects missing volumes; keeps the anonymous volumes of replicas |
 //! | `block` | Tells block volumes from plain ones |
 //! | `caches` | Keeps and evicts the caches of tasks |
+//! | `outputs` | Keeps the output directories of jobs |
 //! | `backup_source` | Shows a snapshot to the task that backs it up |
 //! | `disk_use` | Measures the disk space of tasks and volumes |
 //! | `host_image` | The host directories that the image `host` shows |
@@ -40,6 +41,7 @@ pub mod host_image;
 pub mod limits;
 pub mod log_file;
 pub mod mounts;
+pub mod outputs;
 pub mod passwd;
 pub mod presence;
 pub mod reservation;

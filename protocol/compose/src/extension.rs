@@ -185,6 +185,13 @@ fn read_options(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, 
         }
     }
 
+    if let Some(entry) = level.remove("output_dir") {
+        let mut options = service.container.options().clone();
+        let read = |text: &str| Ok::<String, String>(text.into());
+        options.output_dir = reader.value(&entry.value, &join(path, "output_dir"), read);
+        service.container.set_options(options);
+    }
+
     if let Some(entry) = level.remove("user_namespace") {
         let mut options = service.container.options().clone();
         let path = join(path, "user_namespace");

@@ -11,6 +11,7 @@
 //! | [`logs`] | The retention and search of logs |
 //! | [`notify`] | Targets, incidents and their messages |
 //! | [`outbound`] | The addresses that a peer may connect to on behalf of a namespace |
+//! | [`outputs`] | The output directories of jobs, and which one is each task's result |
 //! | [`sign_in`] | Identity providers and their rules |
 //! | [`sources`] | Apps that follow a Git repository |
 //! | [`upgrade`] | The upgrade of one machine at a time |
@@ -23,6 +24,7 @@ pub mod forecast;
 pub mod gathered;
 pub mod notify;
 pub mod outbound;
+pub mod outputs;
 pub mod sign_in;
 pub mod sources;
 pub mod upgrade;

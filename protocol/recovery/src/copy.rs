@@ -198,6 +198,7 @@ fn leave_cluster(service: &mut ServiceSpec, mark: &DrillMark) {
     }
     let mut task = service.container.options().clone();
     task.cache = None;
+    task.output_dir = None;
     task.drill = Some(mark.clone());
     service.container.set_options(task);
 }

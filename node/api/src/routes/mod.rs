@@ -12,6 +12,7 @@ mod forwarding;
 mod logs;
 mod machine_pools;
 mod notify;
+mod outputs;
 mod route;
 mod routing;
 mod sign_on;

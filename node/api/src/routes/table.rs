@@ -57,6 +57,7 @@ pub fn sections() -> Vec<Section> {
         super::app_backups::section(),
         super::routing::section(),
         task_routes(),
+        super::outputs::section(),
         super::forwarding::section(),
         framework_routes(),
         image_routes(),

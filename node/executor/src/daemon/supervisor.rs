@@ -6,6 +6,7 @@ mod ending;
 mod images;
 mod launch;
 mod network;
+mod output;
 mod start;
 
 use std::collections::BTreeMap;
@@ -27,6 +28,7 @@ use rialto_node_images::{Fetch, Images, Lease};
 use rialto_node_task::anonymous::AnonymousVolumes;
 use rialto_node_task::control::{Request, Response, State, TEARDOWN_DELAY};
 use rialto_node_task::dir::{Exit, Lease as TaskLease, TaskDir, VERSION};
+use rialto_node_task::outputs::Ending;
 use rialto_node_task::volumes::VolumeStore;
 use rialto_node_task::{devices, mounts};
 use tokio::runtime::Handle;
@@ -483,6 +485,8 @@ impl Supervisor {
         if exit.exit_code.is_none() {
             self.failed_starts.send_modify(|count| *count += 1);
         }
+        let stopped = stop_requests.borrow().stop_by.is_some();
+        self.finish_output(claim, Ending { exit_code: exit.exit_code, stopped }).await;
         self.report_change(claim, Phase::Ended, exit.report()).await;
         self.config.deadlines.forget(&claim);
         if let Some(network) = self.config.network.clone() {
@@ -495,6 +499,7 @@ impl Supervisor {
     }
 
     fn forget(&self, claim: ClaimId) {
+        self.finish_missed_output(claim);
         if let Err(error) = rialto_node_task::forwarding::hand_over(&self.dir(claim)) {
             warn!(%claim, %error, "cannot keep the task's log for forwarding");
         }

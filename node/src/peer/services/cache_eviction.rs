@@ -16,9 +16,14 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// Unused caches leave this fraction of a disk limit free, because a task on another machine cannot evict them.
 const FREE_PART: u64 = 10;
 
-/// Sweeps the caches periodically.
+/// Sweeps the caches and the outputs of jobs periodically.
 pub fn start(cx: &Context) {
-    cx.every(Name::CacheEviction, SWEEP_INTERVAL, (), |cx, ()| Box::pin(sweep(Caches::at(&cx.data))));
+    cx.every(Name::CacheEviction, SWEEP_INTERVAL, (), |cx, ()| Box::pin(sweep_all(cx)));
+}
+
+async fn sweep_all(cx: &Context) -> Result<(), Failure> {
+    let of_outputs = super::output_retention::sweep(cx).await;
+    sweep(Caches::at(&cx.data)).await.and(of_outputs)
 }
 
 async fn sweep(caches: Caches) -> Result<(), Failure> {

@@ -5,7 +5,7 @@
 //! - `trials` runs test containers, and reports what this machine lacks.
 //! - `usage_monitor` reports the CPU and memory use of tasks, and `disk_monitor` the use under disk limits.
 //! - `traffic` reports the proxy's requests for the services that sleep, autoscale or limit their errors.
-//! - `cache_eviction` deletes the caches of tasks, and `log_retention` their archived logs.
+//! - `cache_eviction` deletes the caches of tasks, `output_retention` their outputs, and `log_retention` their archived logs.
 //! - `shipped` keeps three copies of the content that ships with apps, and deletes old versions.
 //! - `image_copies` keeps three copies of imported images, and `image_retention` deletes the images that no app needs.
 //! - `image_repair` verifies and repairs the stored images, and `short_names` pulls images that no machine has.
@@ -55,6 +55,7 @@ mod lock_monitor;
 pub mod locks;
 pub mod log_retention;
 pub mod network_fitness;
+mod output_retention;
 pub mod overflow;
 mod permits;
 pub mod place;

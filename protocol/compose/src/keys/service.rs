@@ -327,6 +327,7 @@ pub const EXTENSION: Level = Level {
         supported("keeps_machine", Switch, "a machine pool does not move the tasks in order to shrink"),
         supported("follow_image", Text, "how often to look for a new digest of the image's tag, such as `5m`"),
         supported("user_namespace", Switch, "root in the task is an unprivileged user of the machine"),
+        supported("output_dir", Text, "the directory of a job's results, which `rialto job fetch` downloads"),
         supported("accept", Words, "kinds of findings that `rialto check` does not report for the service"),
         supported("ordered", Switch, "a new replica starts only when the one before it is healthy"),
         supported("stable_address", Switch, "each replica has an address that outlasts its tasks"),

@@ -80,6 +80,10 @@ pub fn check(spec: &AppSpec) -> Result<(), SpecFault> {
             let message = format!("a job cannot set {field}, and a single run or a service that must complete is one");
             return Err(SpecFault::new(at(&format!(".{field}")), message));
         }
+        if service.container.options().output_dir.is_some() && !spec.is_job(name) {
+            let message = "only a job can have an output directory; set restart: no, or use a volume";
+            return Err(SpecFault::new(at(".container.network.task.output_dir"), message));
+        }
         if spec.single_run && service.options().volumes().next().is_some() {
             let message = "a single run cannot set the options of a volume; deploy an app instead";
             return Err(SpecFault::new(at(".metadata.options.volumes"), message));

@@ -305,6 +305,9 @@ impl Container {
         if let Some(message) = self.options().cache.as_ref().and_then(|cache| cache.fault(self)) {
             return fault("network.task.cache", message);
         }
+        if let Some(message) = self.output_fault() {
+            return fault("network.task.output_dir", message);
+        }
         for tmpfs in &self.tmpfs {
             if let Some(message) = path_fault(&tmpfs.path) {
                 return fault("tmpfs", message);

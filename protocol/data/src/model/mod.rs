@@ -14,7 +14,7 @@
 //! - Reservations that follow the measured use: [`auto_resources`].
 //! - Which services are servers, and which are jobs: `server`.
 //! - Disruption budgets: [`disruption`]. Sidecars and steps before a task: [`sidecar`].
-//! - Options that the closed types cannot hold: [`options`].
+//! - Options that the closed types cannot hold: [`options`]. The results of a job's task: `output_dir`.
 //! - The volumes on a machine's disks: [`volume_scan`]. The bind mounts that hold data: `host_data`.
 //! - The snapshots of volumes: [`snapshots`]. Their schedules and those of backups: [`protection`].
 //! - Backups of volumes: `backup_policy`, [`backup_target`], [`backup_task`] and [`backup_record`].
@@ -88,6 +88,7 @@ pub mod network;
 pub mod one_off;
 pub mod options;
 pub(crate) mod outcome;
+mod output_dir;
 pub mod place;
 pub mod placement;
 pub mod policy;

@@ -166,6 +166,10 @@ pub struct TaskOptions {
     /// A directory that outlives the task on its machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache: Option<Cache>,
+    /// For a job, the directory whose content the machine keeps for a week after each attempt. A relative path is in the
+    /// working directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub output_dir: Option<String>,
     /// Marks the task in which a peer runs restic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupTask>,

@@ -150,6 +150,9 @@ const EXPECTED: &str = "
     DELETE /v1/notifications/{name}           admin
     POST   /v1/notifications/{name}/test      admin
     GET    /v1/openapi.json                   user
+    GET    /v1/output-archives/{claim}        deployer peer
+    GET    /v1/outputs/{name}                 viewer   peer
+    DELETE /v1/outputs/{name}                 deployer peer
     GET    /v1/overview                       user
     GET    /v1/pools                          cluster
     POST   /v1/pools                          cluster

@@ -87,7 +87,7 @@ services:
     image: host
     command: "true"
     network_mode: none
-    x-rialto: { count: 4, parallelism: 2, retries: 3, deadline: 10m, tier: spare }
+    x-rialto: { count: 4, parallelism: 2, retries: 3, deadline: 10m, tier: spare, output_dir: /out }
   train:
     image: host
     x-rialto: { count: 3, gang: true, restart_together: true, resources: auto }

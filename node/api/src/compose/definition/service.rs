@@ -66,6 +66,7 @@ const KEYS: &[(&str, &str)] = &[
     ("x-rialto.keeps_machine", "metadata.options.keeps_machine"),
     ("x-rialto.follow_image", "metadata.options.follow_image_ms"),
     ("x-rialto.user_namespace", "container.network.task.user_namespace"),
+    ("x-rialto.output_dir", "container.network.task.output_dir"),
     ("x-rialto.ordered", "ordered"),
     ("x-rialto.singleton", "singleton"),
     ("x-rialto.api", "api"),

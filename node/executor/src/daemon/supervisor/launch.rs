@@ -15,6 +15,7 @@ use rialto_node_network::namespace::Namespace;
 use rialto_node_task::caches::Caches;
 use rialto_node_task::dir::{Image, Lease as TaskLease, Limits, Plan, VERSION};
 use rialto_node_task::fork_request::ForkRequest;
+use rialto_node_task::outputs::Outputs;
 use rialto_node_task::reservation::Reservation;
 use rialto_node_task::start_gate::Opener;
 use rialto_node_task::{devices, mounts, userns};
@@ -102,6 +103,7 @@ impl Supervisor {
         mounts::require_direct_binds(spec, &mounted)?;
         crate::daemon::shipped::mount(&self.images, spec, &dir, &mut mounted)?;
         mounted.extend(Caches::at(&self.config.data).mount(spec, &image)?);
+        mounted.extend(Outputs::at(&self.config.data).mount(claim, spec, &image)?);
         mounted.extend(rialto_node_task::backup_source::mount(&self.config.data, spec));
         mounted.extend(rialto_node_task::backup_source::scratch_mounts(&self.config.data, spec));
         let units = self.units_for(claim, spec)?;

@@ -140,6 +140,7 @@ fn placement(all: &mut Settings, service: &ServiceSpec) {
     all.unless_default("x-rialto.keeps_machine", &service.options().keeps_machine);
     all.optional("x-rialto.follow_image", service.options().follow_image_ms.map(duration));
     all.unless_default("x-rialto.user_namespace", &service.container.options().user_namespace);
+    all.optional("x-rialto.output_dir", service.container.options().output_dir.clone());
     all.optional("x-rialto.accept", super::mounts::accepted(&service.options().accept));
     all.unless_default("x-rialto.ordered", &service.ordered);
     all.unless_default("x-rialto.routing", &service.options().routing);
