@@ -41,6 +41,7 @@ pub fn main(version: &'static str) -> ExitCode {
             let _ = error.print();
             let words: Vec<_> = std::env::args_os().collect();
             args::misspelt_group(&words).filter(|_| error.use_stderr()).into_iter().for_each(output::report);
+            args::misused_output(&error, &words).into_iter().for_each(output::report);
             return match error.use_stderr() {
                 true if args::names_runner(words.into_iter()) => Exit::Own.into(),
                 true => Exit::Usage.into(),

@@ -90,6 +90,7 @@ mod lab_namespace_objects;
 mod lab_network;
 mod lab_notify;
 mod lab_openapi;
+mod lab_outputs;
 mod lab_overflow;
 mod lab_overload;
 mod lab_partition;

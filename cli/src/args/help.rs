@@ -158,7 +158,8 @@ pub fn parse_words(version: &'static str, words: &[OsString]) -> Result<Args, cl
         other => other.and_then(Result::err).filter(clap::Error::use_stderr),
     };
     // The help and the other errors come from the grammar that is documented.
-    let of_image = parse_with(run::as_released).or_else(|_| parse_with(run::without_service));
+    let of_release = parse_with(run::as_released).or_else(|_| parse_with(run::without_batch));
+    let of_image = of_release.or_else(|_| parse_with(run::without_service));
     of_image.or_else(|_| of_service.map_or_else(|| parse_with(identity), Err))
 }
 

@@ -71,6 +71,16 @@ pub enum Job {
     /// Run a batch or scheduled service once, now.
     #[command(name = "run", alias = "dispatch", after_help = "Example:\n  rialto job run shop.report --wait")]
     Dispatch(Dispatch),
+    /// Download the output directories of a run's tasks, from whichever machines ran them.
+    #[command(after_help = "Examples:\n  rialto job fetch sweep\n  rialto job fetch sweep.run.7 results")]
+    Fetch(super::batch::Fetch),
+    /// Delete the output directories of ended tasks before they expire.
+    #[command(after_help = "Example:\n  rialto job discard sweep")]
+    Discard {
+        /// Run or task. An app or a service stands for all its runs.
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
 }
 
 #[derive(Debug, Group)]

@@ -12,6 +12,7 @@ use rialto_protocol::model::options::Tier;
 use rialto_protocol::model::resources::GPUS_MAX;
 use rialto_protocol::model::{NetworkMode, PortSpec};
 
+use super::batch::{HIDDEN_NAMES, RunBatch};
 use super::images::image;
 use super::{Variable, variable};
 use crate::human;
@@ -26,6 +27,7 @@ Examples:
   rialto run -it --rm -v data:/data web:1 sh    # a shell with a volume
   rialto run -d host sleep 1h                   # print the task's name and return
   rialto run --service shop.web -- ./migrate    # with a service's image, secrets, volumes and networks
+  rialto run -d --name sweep --project . --count 40 --output-dir out python:3.12 python train.py
 
 The command prints the task's output and exits with its exit code. Ctrl-C or SIGTERM stops the task
 and waits for it; a second signal exits at once. The task is also stopped when stdout is closed.")]
@@ -69,9 +71,9 @@ pub struct Run {
     /// Start the task again up to N times if its machine is lost.
     ///
     /// Use this only if the command is safe to run twice. It also allows tasks of a higher priority to preempt the run.
-    /// Without retries, a lost machine gives exit code 125.
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    pub retries: u32,
+    /// Without retries, a lost machine gives exit code 125. The default is 0, and no limit with `--count`.
+    #[arg(long, value_name = "N")]
+    pub retries: Option<u32>,
     /// With `spare`, run in CPU and memory that other tasks do not use [default: ordinary].
     ///
     /// The machine evicts a spare task when other tasks need its capacity, and the task starts again from the
@@ -83,10 +85,12 @@ pub struct Run {
     pub api_role: Option<Role>,
     #[command(flatten)]
     pub container: RunContainer,
+    #[command(flatten)]
+    pub batch: RunBatch,
     /// Remove the run when the task ends; `rialto logs --all` keeps its output [default: one hour later].
     #[arg(long, conflicts_with = "detach")]
     pub rm: bool,
-    /// Print the task's name and return without waiting.
+    /// Print the task's name, or that of an array, and return without waiting.
     #[arg(short, long)]
     pub detach: bool,
     /// Imported or registry image, or `host` for the machine's own programs, read-only.
@@ -114,9 +118,17 @@ pub(super) fn without_service(grammar: Command) -> Command {
     })
 }
 
-/// Like [`without_service`], and also leaves a `--tier` after the image to the command. Released versions lack that flag.
+/// Like [`without_service`], and also leaves the flags for batch work after the image to the command. Released versions
+/// lack them.
+pub(super) fn without_batch(grammar: Command) -> Command {
+    let hide =
+        |run: Command, (id, name): (&'static str, &'static str)| run.mut_arg(id, |flag| flag.long(name).hide(true));
+    without_service(grammar).mut_subcommand("run", |run| HIDDEN_NAMES.into_iter().fold(run, hide))
+}
+
+/// Like [`without_batch`], and does the same for `--tier`, which the first releases lack.
 pub(super) fn as_released(grammar: Command) -> Command {
-    without_service(grammar).mut_subcommand("run", |run| run.mut_arg("tier", |flag| flag.long("tier ").hide(true)))
+    without_batch(grammar).mut_subcommand("run", |run| run.mut_arg("tier", |flag| flag.long("tier ").hide(true)))
 }
 
 // The options that configure the container. A doc comment here would replace the description of the command.

@@ -31,6 +31,13 @@ pub fn misspelt_group(words: &[OsString]) -> Option<String> {
     Some(format!("note: {}", suggestion(&format!("{singular}s"), verb)))
 }
 
+/// Returns a note for an invalid `rialto run` that takes the global `--output` for a directory.
+pub fn misused_output(error: &clap::Error, words: &[OsString]) -> Option<String> {
+    let is_run = command_words(words).next().is_some_and(|(_, word)| word == "run");
+    let is_output = error.kind() == clap::error::ErrorKind::InvalidValue && words.iter().any(|word| word == "--output");
+    (is_run && is_output).then(|| "note: --output sets the format; for a task's results, use --output-dir".into())
+}
+
 fn suggestion(group: &str, word: &str) -> String {
     let grammar = super::grammar();
     let verb = grammar.find_subcommand(group).and_then(|group| group.find_subcommand(word));

@@ -67,8 +67,7 @@ async fn out_of(client: &Client, task: &str, path: &str, to: &str, kept: bool) -
     }
     let (send, pieces) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
     let to = PathBuf::from(to);
-    let unpacking =
-        tokio::task::spawn_blocking(move || unpack(ChunkReader { pieces, held: Vec::new(), at: 0 }, &to, kept));
+    let unpacking = tokio::task::spawn_blocking(move || unpack(ChunkReader::new(pieces), &to, kept));
     let received = receive(&mut reader, |bytes| {
         let send = send.clone();
         // A closed channel means that unpacking failed. Its error is reported below.
@@ -340,10 +339,16 @@ impl Write for ChunkWriter {
 }
 
 /// A blocking reader over the chunks of an archive from the connection.
-struct ChunkReader {
+pub(super) struct ChunkReader {
     pieces: mpsc::Receiver<Vec<u8>>,
     held: Vec<u8>,
     at: usize,
+}
+
+impl ChunkReader {
+    pub fn new(pieces: mpsc::Receiver<Vec<u8>>) -> Self {
+        Self { pieces, held: Vec::new(), at: 0 }
+    }
 }
 
 impl Read for ChunkReader {

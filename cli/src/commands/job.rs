@@ -22,6 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub async fn job(client: &Client, out: Output, job: Job) -> Result<Exit, Failure> {
     let dispatch = match job {
         Job::Dispatch(dispatch) => dispatch,
+        Job::Fetch(fetch) => return super::fetch::fetch(client, out, &fetch.name, fetch.dir).await,
+        Job::Discard { name } => return super::fetch::discard(client, out, &name).await,
         Job::Ls { name, all_namespaces } => {
             return schedules::list(client, out, name.as_deref(), all_namespaces).await.map(|()| Exit::Done);
         }

@@ -27,6 +27,7 @@ mod elect;
 mod events;
 mod exec;
 mod explain;
+mod fetch;
 mod forecast;
 mod foresee;
 mod framework;

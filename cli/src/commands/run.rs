@@ -3,11 +3,14 @@
 //! `service` reads the settings for `--service`, and `spec` builds the app.
 //! `local_paths` uploads its files and `input` feeds the task. `signals` and `stopping` stop it
 //! early, `cursor` resumes its output after a reconnect, and `outcome` chooses the exit code.
+//! `project` ships the user's directory, and `array` follows a run of several tasks.
 
+mod array;
 pub(super) mod cursor;
 mod input;
 mod local_paths;
 mod outcome;
+mod project;
 mod service;
 mod signals;
 pub(super) mod spec;
@@ -33,8 +36,10 @@ use crate::args::{Format, Run};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, one_line, pass, report};
 use crate::whole_lines::{IDLE_MAX, WholeLines};
+use array::Array;
 use cursor::Cursor;
 use outcome::{Stopped, exit_status, has_ended};
+use project::Project;
 use signals::Signals;
 use stopping::Stopping;
 
@@ -56,14 +61,30 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
     let remove = run.rm;
     let interactive = run.container.interactive;
     let tty = run.container.tty;
+    let count = run.batch.count;
+    let project_dir = run.batch.project.clone();
+    let requirements = run.batch.pip.clone();
     super::exec::check_terminal(interactive && tty && !detach)?;
 
-    let spec = local_paths::transfer(client, &app, spec::spec(run, base)?).await?;
+    // Read the project first, so that its refusal leaves no volume behind.
+    let mut spec = spec::spec(run, base)?;
+    let project = match project_dir.zip(spec.services.get_mut(SERVICE)) {
+        Some((dir, service)) => Some(Project::read(&dir, requirements.as_deref(), service)?),
+        None => None,
+    };
+    let mut spec = local_paths::transfer(client, &app, spec).await?;
+    if let Some(project) = project {
+        project.ship(client, &app, &mut spec).await?;
+    }
+
     let has_memory_limit = spec.services.values().any(|service| service.limits.get(MEMORY_BYTES) > 0);
     let body = RunBody { change: change.hex(), app: app.clone(), spec };
     if detach {
         client.start(&body).await?;
-        out.data(&json!({ "task": task, "app": app }), || task.clone())?;
+        match count {
+            Some(count) => out.data(&json!({ "app": app, "count": count }), || app.clone())?,
+            None => out.data(&json!({ "task": task, "app": app }), || task.clone())?,
+        }
         return Ok(Exit::Done);
     }
 
@@ -87,8 +108,11 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
     };
 
     let outcome = async {
-        match lines {
-            Ok(lines) => {
+        match (lines, count) {
+            (Ok(lines), Some(count)) => {
+                Array::new(out, &app, count).follow(lines, Stopping::new(client, &app, signals, deadline)).await
+            }
+            (Ok(lines), None) => {
                 let mut following = Following {
                     client,
                     out,
@@ -107,7 +131,7 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
                 ended
             }
             // Interrupted before the response. The run may or may not have started.
-            Err(why) => tokio::select! {
+            (Err(why), _) => tokio::select! {
                 stopped = stopping::stop(client, &app, why) => stopped.and_then(|()| why.exit()),
                 signal = signals.next() => Ok(Exit::Task(128 + signal)),
             },

@@ -5,7 +5,7 @@
 
 pub mod seed;
 mod selected;
-mod ship;
+pub mod ship;
 mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,8 +136,8 @@ impl LocalPaths {
                 }
                 _ => (Vec::new(), "; tasks write to a separate copy on each machine".into()),
             };
-            let shipment =
-                Shipment::read(&source, &path, &holes, &omitted).map_err(|error| refused(&source, &error))?;
+            let shipment = Shipment::read(&source, &path, &holes, &omitted)
+                .map_err(|error| or_project(refused(&source, &error), &path))?;
             local_paths::set_digest(spec, &source, &shipment.digest);
             let services = deployed.into_iter().flat_map(|spec| spec.services.values());
             let mut before = services.flat_map(|service| &service.container.mounts.shipped);
@@ -352,7 +352,18 @@ fn check_seed(source: &str, path: &Path, volume: &str, read: io::Result<Seed>) -
         "mount the link's target instead, or keep the link as it is with `rialto volume restore {volume} {}`",
         quoted(path)
     );
-    Err(refused(source, &walk::escapes(link)).hint(hint))
+    Err(or_project(refused(source, &walk::escapes(link)).hint(hint), path))
+}
+
+/// Adds the other way to ship a directory to the refusal of a mount.
+fn or_project(failure: Failure, path: &Path) -> Failure {
+    if !path.is_dir() {
+        return failure;
+    }
+    let project = "a mount includes every file, but `rialto run --project` excludes virtual environments and what \
+                   .rialtoignore or .gitignore lists";
+    let hint = failure.hint.as_ref().map_or_else(|| project.to_string(), |first| format!("{first}; {project}"));
+    failure.hint(hint)
 }
 
 fn refused(source: &str, error: &io::Error) -> Failure {

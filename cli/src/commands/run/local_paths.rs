@@ -15,7 +15,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::report;
 
 /// How long a transfer may make no progress.
-const STALL_MAX: Duration = Duration::from_secs(60);
+pub const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// Uploads the local paths that a run mounts, and returns its spec with their replacements.
 pub async fn transfer(client: &Client, app: &str, spec: AppSpec) -> Result<AppSpec, Failure> {
@@ -23,10 +23,7 @@ pub async fn transfer(client: &Client, app: &str, spec: AppSpec) -> Result<AppSp
         return Ok(spec);
     }
     // The peer would refuse the name only after the paths had become volumes of that app.
-    if deployed_spec(client, app).await?.is_some() {
-        let failure = Failure::new(Exit::Refused, format!("the app {app} already exists"));
-        return Err(failure.hint(format!("choose another name, or run `rialto rm {app}` first")));
-    }
+    require_free_name(client, app).await?;
     let mut loaded = LoadedApp {
         app: app.into(),
         spec,
@@ -57,4 +54,13 @@ pub async fn transfer(client: &Client, app: &str, spec: AppSpec) -> Result<AppSp
         }
     }
     Ok(loaded.spec)
+}
+
+/// Fails if an app has this name.
+pub async fn require_free_name(client: &Client, app: &str) -> Result<(), Failure> {
+    if deployed_spec(client, app).await?.is_some() {
+        let failure = Failure::new(Exit::Refused, format!("the app {app} already exists"));
+        return Err(failure.hint(format!("choose another name, or run `rialto rm {app}` first")));
+    }
+    Ok(())
 }

@@ -56,7 +56,7 @@ pub async fn settings(client: &Client, out: Output, run: &mut Run) -> Result<Opt
         }
     }
     // An attempt on another machine could not read the input again.
-    if !run.detach && run.retries == 0 {
+    if !run.detach && run.retries.unwrap_or(0) == 0 && run.batch.count.is_none() {
         let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal() && out.format == Format::Table;
         run.container.interactive = true;
         run.container.tty |= has_terminal && !run.no_tty;

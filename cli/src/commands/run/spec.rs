@@ -12,7 +12,7 @@ use rialto_protocol::model::{AppSpec, Container, NetworkMode, OnLost, Restart, S
 use serde_json::json;
 
 use super::SERVICE;
-use crate::args::{self, Gpus, Run, Variable};
+use crate::args::{self, Gpus, Run, RunBatch, Variable};
 use crate::exit::{Exit, Failure};
 use crate::output::report;
 
@@ -35,7 +35,8 @@ pub fn spec(run: Run, base: Option<ServiceSpec>) -> Result<AppSpec, Failure> {
     container.mount_over(with_mounts(&options.volume)?);
     let entrypoint = options.entrypoint.map(|program| if program.is_empty() { Vec::new() } else { vec![program] });
     container.entrypoint = entrypoint.or(container.entrypoint.take());
-    container.working_dir = options.workdir.or(container.working_dir.take());
+    let project = run.batch.project.is_some().then(|| super::project::PATH.to_string());
+    container.working_dir = options.workdir.or(project).or(container.working_dir.take());
     container.user = options.user.or(container.user.take());
     (container.tty, container.stdin_open) = (options.tty, options.interactive);
     container.stdin_once = options.interactive && !run.detach;
@@ -44,7 +45,12 @@ pub fn spec(run: Run, base: Option<ServiceSpec>) -> Result<AppSpec, Failure> {
         task.tier = tier;
         container.set_options(task);
     }
-    if run.tier == Some(Tier::Spare) && run.retries == 0 {
+    // An array is too large to start over because of one machine.
+    let on_lost = match run.retries {
+        None if run.batch.count.is_some() => OnLost::Replace,
+        retries => OnLost::Retry(retries.unwrap_or(0)),
+    };
+    if run.tier == Some(Tier::Spare) && on_lost == OnLost::Retry(0) {
         let hint = "add --retries 1 if the command is safe to run twice";
         return Err(Failure::usage("a spare task starts again after an eviction, so it needs --retries").hint(hint));
     }
@@ -76,9 +82,32 @@ pub fn spec(run: Run, base: Option<ServiceSpec>) -> Result<AppSpec, Failure> {
     }
     // `--timeout` promises the default grace period.
     service.stop_grace_ms = service.stop_grace_ms.filter(|_| run.timeout.is_none());
-    (service.ports, service.on_lost) = (run.publish, OnLost::Retry(run.retries));
+    (service.ports, service.on_lost) = (run.publish, on_lost);
     service.api = run.api_role.or(service.api);
+    apply_batch(run.batch, &mut service)?;
     Ok(AppSpec { services: BTreeMap::from([(SERVICE.into(), service)]), single_run: true })
+}
+
+/// Applies the flags for batch work, except those that ship a project.
+fn apply_batch(flags: RunBatch, service: &mut ServiceSpec) -> Result<(), Failure> {
+    service.replicas = flags.count.unwrap_or(1);
+    service.batch.parallelism = flags.parallelism.unwrap_or(0);
+    service.batch.deadline_ms = flags.deadline.map(|deadline| deadline.as_millis() as u64);
+    service.priority = flags.priority.unwrap_or(service.priority);
+
+    let container = &mut service.container;
+    container.shm_bytes = flags.shm_size.or(container.shm_bytes);
+    if let Some(dir) = flags.output_dir {
+        let mut options = container.options().clone();
+        options.output_dir = Some(dir);
+        container.set_options(options);
+
+        // A project is packed around this path, before the peer has seen it.
+        if let Some(message) = container.output_fault() {
+            return Err(Failure::usage(format!("--output-dir: {message}")));
+        }
+    }
+    Ok(())
 }
 
 /// Parses the values of `--volume` as the `volumes` of a service in an app file. As in Docker, a volume's name is not
@@ -185,6 +214,25 @@ volumes: {data: {}, logs: {}}
         assert_eq!(service("--entrypoint= web").unwrap().container.entrypoint, Some(Vec::new()));
         assert!(service("web").unwrap().container.is_usual());
         assert!(service("-v data:relative web").unwrap_err().message.starts_with("--volume: "));
+    }
+
+    #[test]
+    fn batch_flags_make_an_array_whose_lost_tasks_run_again() {
+        let flags = "--count 40 --parallelism 8 --deadline 2h --priority -5 --shm-size 1g --project . --output-dir out";
+        let array = service(&format!("-d {flags} web")).unwrap();
+        assert_eq!((array.replicas, array.batch.parallelism, array.batch.deadline_ms), (40, 8, Some(7_200_000)));
+        assert_eq!((array.priority, array.container.shm_bytes, array.on_lost), (-5, Some(1 << 30), OnLost::Replace));
+        assert_eq!(array.container.output_path("").as_deref(), Some("/project/out"));
+
+        assert_eq!(service("--count 2 --retries 0 web").unwrap().on_lost, OnLost::Retry(0));
+        assert_eq!(service("web").unwrap().on_lost, OnLost::Retry(0));
+        assert!(service("--output-dir ../out web").is_err());
+    }
+
+    #[test]
+    fn a_batch_flag_after_the_image_belongs_to_the_command() {
+        assert_eq!(service("web --count 3").unwrap().command, ["--count", "3"]);
+        assert_eq!(service("--tier ordinary web --project a").unwrap().command, ["--project", "a"]);
     }
 
     #[test]

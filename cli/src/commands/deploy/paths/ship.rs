@@ -37,6 +37,9 @@ const READ_BYTES: usize = 256 << 10;
 const WHITEOUT: &[u8] = b".wh.";
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 
+/// Decides whether an entry ships, given its path below the root. It sees a directory before its entries.
+pub type Filter<'a> = dyn FnMut(&Path, &Metadata) -> io::Result<bool> + 'a;
+
 /// A file or directory, read and hashed. It holds no file contents.
 pub struct Shipment {
     source: String,
@@ -88,8 +91,23 @@ impl Entry {
 impl Shipment {
     /// Reads `root`. A missing path is an empty directory, and so are the `holes` in it. The `omitted` files stay out.
     pub fn read(source: &str, root: &Path, holes: &[String], omitted: &[PathBuf]) -> io::Result<Self> {
-        let mut entries = list(root, holes)?;
+        let mut entries = list(root, holes, &mut |_, _| Ok(true))?;
         entries.retain(|entry| !omitted.contains(&entry.path));
+        Self::of(source, root, entries)
+    }
+
+    /// Reads the entries of the directory `root` that `keeps` accepts. Every user of the task may read them.
+    pub fn read_project(source: &str, root: &Path, holes: &[String], keeps: &mut Filter<'_>) -> io::Result<Self> {
+        let mut entries = list(root, holes, keeps)?;
+        for entry in &mut entries {
+            entry.owner = (0, 0);
+            entry.mode = if entry.kind.is_dir() || entry.mode & 0o100 != 0 { 0o755 } else { 0o644 };
+        }
+        Self::of(source, root, entries)
+    }
+
+    /// Splits the entries into layers, and hashes them.
+    fn of(source: &str, root: &Path, entries: Vec<Entry>) -> io::Result<Self> {
         let mut layers: Vec<Layer> = Vec::new();
         for (at, entry) in entries.iter().enumerate() {
             if at + 1 == entries.len() || (layers.len() + 1 < LAYERS_MAX && entry.ends_layer()) {
@@ -110,6 +128,11 @@ impl Shipment {
             format!(r#"{{"schemaVersion":2,"mediaType":"{MANIFEST_TYPE}","config":{own},"layers":[{parts}]}}"#);
         let (digest, config, manifest) = (digest_of(manifest.as_bytes()), config.into_bytes(), manifest.into_bytes());
         Ok(Self { source: source.into(), root: root.into(), entries, layers, config, manifest, digest })
+    }
+
+    /// Whether this path below the root ships.
+    pub fn contains(&self, path: &Path) -> bool {
+        self.entries.iter().any(|entry| entry.path == path)
     }
 
     /// The total size of the files.
@@ -204,13 +227,13 @@ impl Shipment {
 }
 
 /// Lists the entries in order, and enforces the limits before any file is read.
-fn list(root: &Path, holes: &[String]) -> io::Result<Vec<Entry>> {
+fn list(root: &Path, holes: &[String], keeps: &mut Filter<'_>) -> io::Result<Vec<Entry>> {
     let (mut entries, mut bytes) = (Vec::new(), 0_u64);
     let too_large = |limit: String| {
         io::Error::new(io::ErrorKind::FileTooLarge, format!("it exceeds the limit of {limit} for a path that ships"))
     };
     let mut visit = |path: &Path, found: &Metadata| {
-        if holes.iter().any(|hole| path == Path::new(hole)) {
+        if holes.iter().any(|hole| path == Path::new(hole)) || !keeps(path, found)? {
             return Ok(false);
         }
         if found.is_symlink() && leads_out(root, path)? {
