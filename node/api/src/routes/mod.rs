@@ -13,6 +13,7 @@ mod lock_values;
 mod logs;
 mod machine_pools;
 mod notify;
+mod outputs;
 mod route;
 mod routing;
 mod sign_on;
