@@ -66,6 +66,9 @@ pub fn check(reader: &mut Reader, place: Position, services: &mut BTreeMap<Strin
         let path = format!("services.{waiting}.depends_on");
         service.depends_on.retain(|name, _| names.contains(name) || !optional.contains(&join(&path, name)));
     }
+    // The steps of a pipeline must be jobs, so their defaults come first.
+    awaited_end(reader, services);
+
     let spec = crate::model::AppSpec { services: std::mem::take(services), ..Default::default() };
     let awaited = std::mem::take(&mut reader.awaited);
     if let Some(DependencyFault { service, on, message }) = spec.dependency_fault() {
@@ -76,7 +79,6 @@ pub fn check(reader: &mut Reader, place: Position, services: &mut BTreeMap<Strin
         reader.error_with_hint(place, &path, message, near.map(|near| format!("did you mean '{near}'?")));
     }
     *services = spec.services;
-    awaited_end(reader, services);
 }
 
 /// Defaults `restart` to `no` for a service that must complete successfully. Compose has that default for all services.

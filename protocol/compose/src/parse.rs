@@ -360,7 +360,7 @@ impl<'a> Reader<'a> {
 
         let mut spec = AppSpec { services, single_run: false };
         spec.forget_evident_jobs();
-        spec.services
+        spec.with_pipelines().services
     }
 
     /// Returns the supported entries of a mapping, and reports its ignored, rejected and unknown keys.

@@ -13,7 +13,8 @@ pub async fn adapt(client: &Client, spec: &mut AppSpec) -> Result<(), Error> {
     // A current peer takes an unmarked server for the job of an older client. An older peer treats both as jobs.
     *spec = spec.clone().with_servers_marked();
     let has_marks = spec.services.values().any(|service| service.is_stated_job() || service.is_ending_server());
-    if has_marks && client.version().await?["protocol"].as_u64() < Some(PROTOCOL_V6.into()) {
+    let has_steps = spec.services.values().any(|service| service.first_step().is_some());
+    if (has_marks || has_steps) && client.version().await?["protocol"].as_u64() < Some(PROTOCOL_V6.into()) {
         spec.remove_kind_marks();
     }
 

@@ -8,6 +8,7 @@ mod host_paths;
 mod later_restarts;
 mod left_data;
 mod networks;
+mod pipelines;
 mod port_variable;
 mod projects;
 mod secrets;
@@ -109,6 +110,7 @@ impl Plan {
 /// Compares an app's current spec with a new one. Values that the peer adds at deploy time, such as addresses and
 /// digests, do not count as changes.
 pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
+    let then = &then.clone().with_pipelines();
     let nothing = BTreeMap::new();
     let before = now.map_or(&nothing, |spec| &spec.services);
     let names: BTreeSet<&String> = before.keys().chain(then.services.keys()).collect();
@@ -127,6 +129,7 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
         .chain(auto_resources::notes(now, then))
         .chain(port_variable::notes(then))
         .chain(networks::notes(app, now, then))
+        .chain(pipelines::notes(then))
         .collect();
 
     let mut plan = Plan { app: app.into(), is_new: now.is_none(), services: services.collect(), notes };
@@ -196,6 +199,7 @@ fn as_stored(then: &ServiceSpec, now: Option<&ServiceSpec>) -> ServiceSpec {
     // An earlier release stored a job without this mark.
     options.job &= now.is_stated_job() || !now.is_batch();
     then.set_options(options);
+    then.join_pipeline(Some(now), 0);
     then.placement.image_architectures.clone_from(&now.placement.image_architectures);
     if let (Some(then), Some(now)) = (&mut then.schedule, &now.schedule) {
         then.since = now.since;

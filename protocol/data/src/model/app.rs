@@ -456,22 +456,20 @@ pub struct DependencyFault {
 }
 
 impl AppSpec {
-    /// Finds a dependency on a missing or scheduled service, or a dependency cycle.
+    /// Finds a dependency on a missing service, a dependency cycle, or an invalid step of a pipeline.
     pub fn dependency_fault(&self) -> Option<DependencyFault> {
         for (name, service) in &self.services {
             for other in service.depends_on.keys() {
-                let said = match self.services.get(other) {
-                    None => format!("{name} depends on {other}, but there is no such service"),
-                    Some(other_spec) if other_spec.schedule.is_some() => {
-                        format!("{name} cannot depend on {other}, because a scheduled service never completes")
-                    }
-                    Some(_) => continue,
-                };
-                return Some(DependencyFault { service: name.clone(), on: other.clone(), message: said });
+                if !self.services.contains_key(other) {
+                    let message = format!("{name} depends on {other}, but there is no such service");
+                    return Some(DependencyFault { service: name.clone(), on: other.clone(), message });
+                }
             }
         }
         let names: Vec<&str> = self.services.keys().map(String::as_str).collect();
-        let circle = cycle(|name| self.services.get(name).map(|service| &service.depends_on), &names)?;
+        let Some(circle) = cycle(|name| self.services.get(name).map(|service| &service.depends_on), &names) else {
+            return self.pipeline_fault();
+        };
         let message = format!("dependency cycle: {}", circle.join(" → "));
         // A cycle repeats its first service at the end, so it has at least two entries.
         Some(DependencyFault { service: circle[0].clone(), on: circle[1].clone(), message })

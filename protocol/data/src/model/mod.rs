@@ -89,6 +89,7 @@ pub mod one_off;
 pub mod options;
 pub(crate) mod outcome;
 pub mod place;
+mod pipeline;
 pub mod placement;
 pub mod policy;
 pub mod pool;

@@ -79,6 +79,14 @@ pub struct ServiceOptions {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(skip)]
     pub(crate) job: bool,
+    /// Marks a later step of a pipeline, and names the first. The parser and the admission set it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) first_step: Option<String>,
+    /// When that step joined its pipeline, in ms since the Unix epoch.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub(crate) joined_at: u64,
 }
 
 /// Limits the output that a machine keeps of each task.

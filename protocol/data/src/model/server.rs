@@ -117,12 +117,13 @@ impl AppSpec {
         self
     }
 
-    /// Removes the marks of servers and jobs, which a peer before protocol 6 refuses.
+    /// Removes the marks of servers, jobs and steps, which a peer before protocol 6 refuses.
     #[doc(hidden)]
     pub fn remove_kind_marks(&mut self) {
         for service in self.services.values_mut() {
             service.set_server(false);
             service.set_stated_job(false);
+            service.leave_pipeline();
         }
     }
 

@@ -81,6 +81,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_TRUST, Flag("x-rialto.accept", accepts_findings), None),
         (PROTOCOL_TRUST, FirstOf(route_option), None),
         (PROTOCOL_TRUST, Flag("a drill", |one| one.container.options().drill.is_some()), None),
+        (PROTOCOL_V6, Flag("depending on a scheduled job", |one| one.first_step().is_some()), None),
         (PROTOCOL_V6, Flag("accepting no_rollback", |one| one.accepts("no_rollback")), None),
         (PROTOCOL_V6, Flag("accepting unflushed_writes", accepts_unflushed_writes), None),
         (PROTOCOL_V6, Flag("max_unavailable with restart: no or on-failure", has_budget_and_may_end), None),

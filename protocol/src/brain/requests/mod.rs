@@ -191,7 +191,7 @@ impl Requests {
         if is_rollback {
             spec.keep_jobs(env.state.documents().get(&app).map(|document| &*document.spec));
         }
-        let (spec, mut warnings) = with_supported_features(env, &app, spec.with_servers_marked())?;
+        let (spec, mut warnings) = with_supported_features(env, &app, spec.with_pipelines().with_servers_marked())?;
         warnings.extend(spec.dependency_warnings(name));
 
         // A rollback restores revisions as they were, so that it replaces no task that has one of them.

@@ -106,6 +106,8 @@ impl Requests {
         let mut admitted = Self::admit(env, origin, name, spec)?;
         // The admission would also restart the others for a changed secret.
         admitted.spec.keep_others(services, deployed.as_deref());
+        // But the later steps of a pipeline follow its first step, also if only that one is selected.
+        admitted.spec = with_times(env, &admitted.app, admitted.spec.with_pipelines());
         admitted.selected = services.to_vec();
         self.store(env, origin, admitted, false)
     }

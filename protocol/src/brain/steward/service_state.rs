@@ -260,6 +260,7 @@ pub(in crate::brain) fn service_for_rollback(
 
     let mut restored = if is_valid { scaled } else { former };
     restored.keep_size(None);
+    env.state.documents()[app].spec.keep_step(name, &mut restored);
     begin_schedule(env, app, name, &mut restored);
     crate::brain::resources::set_route_histories(env, app, name, &mut restored);
     Some(restored)
@@ -277,6 +278,7 @@ pub(in crate::brain) fn begin_schedule(env: &Env, app: &AppId, name: &str, servi
         // Use the majority clock, which also decides when runs are due. This peer's own clock may be wrong.
         _ => env.majority_now().wall,
     };
+    service.join_pipeline(before, env.majority_now().wall);
 }
 
 /// Logs that the scheduled run in a slot ran twice.

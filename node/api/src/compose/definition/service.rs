@@ -145,7 +145,8 @@ pub fn keys(file: &mut File, app: &AppSpec, service: &ServiceSpec) -> Value {
     for (key, path) in KEYS {
         let value = at(&fields, path);
         let is_in_restart = *key == "x-rialto.retries" && policy_retries.is_some();
-        if value != at(&defaults, path) && value != "" && !is_in_restart {
+        let is_copy = key.starts_with("x-rialto.schedule.") && service.first_step().is_some();
+        if value != at(&defaults, path) && value != "" && !is_in_restart && !is_copy {
             put(&mut keys, key, in_unit(path, value));
         }
     }

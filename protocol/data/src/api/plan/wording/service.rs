@@ -66,8 +66,9 @@ fn workload(all: &mut Settings, service: &ServiceSpec) {
         all.optional("x-rialto.autoscale.idle", policy.idle_ms.map(duration));
         all.optional("x-rialto.autoscale.scale_down_delay", policy.scale_down_delay_ms.map(duration));
     }
+    all.optional("x-rialto.schedule", service.first_step().map(|first| format!("as {first}")));
     if let Some(Schedule { cron, time_zone, overlap, catch_up, starting_deadline_ms, exactly_once, .. }) =
-        &service.schedule
+        service.own_schedule()
     {
         all.set("x-rialto.schedule.cron", quoted(cron));
         all.unless_default("x-rialto.schedule.time_zone", time_zone);
