@@ -115,6 +115,7 @@ VERIFY = [
         jobs=CORES,
     ),
     ignored("calendar-cluster", YEAR, jobs=CORES),
+    ignored("calendar-pipeline", "test(each_night_of_a_month)"),
     ignored("calendar-steward", "test(a_year_of_minutes)"),
     # `make bench` takes its figures from these. Here they only have to work.
     ignored("measurements", "binary(peer) & (test(::speed::) | test(api::dashboard::))"),

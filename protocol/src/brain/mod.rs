@@ -106,7 +106,7 @@ use crate::wire::{PROTOCOL, PeerMessage};
 pub use cluster::tls::TlsRoots;
 pub use repair::{LedgerRepair, RepairError};
 pub use retention::FORGET_AFTER_MS;
-pub(crate) use rules::revision_of;
+pub(crate) use rules::{pipeline_of, revision_of};
 pub(crate) use steward::{AutoscaleHold, PlacementAttempts};
 
 /// The round trips that a restarted peer allows another peer for confirming its last sequence number.

@@ -35,7 +35,7 @@ const SETTLED_MAX: usize = 500;
 const SETTLED_MS: u64 = 30 * 60_000;
 
 /// The actions that a schedule requires now.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Due {
     /// The scheduled times whose runs must be started or completed, oldest first.
     pub run: Vec<u64>,
@@ -52,7 +52,7 @@ pub struct Due {
     /// The next scheduled time, in ms since the Unix epoch.
     pub next: Option<u64>,
     /// The number of tasks that each started run began with, which may differ from the service's current number.
-    sizes: BTreeMap<u64, u32>,
+    pub(super) sizes: BTreeMap<u64, u32>,
 }
 
 impl Due {
@@ -91,6 +91,18 @@ pub(crate) fn due_beside(
     (claims, requested): (&Slots, &RequestedRuns<'_>),
     is_lost: impl Fn(&PeerId) -> bool,
 ) -> Due {
+    due_among(now, spec.replicas, schedule, cursor, begun(now, spec, claims, is_lost), requested)
+}
+
+/// Evaluates a schedule, given the runs that have begun. `tasks_per_run` is 0 while the schedule is suspended.
+pub(super) fn due_among(
+    now: Now,
+    tasks_per_run: u32,
+    schedule: &Schedule,
+    cursor: u64,
+    runs: BTreeMap<u64, Run>,
+    requested: &RequestedRuns<'_>,
+) -> Due {
     let wall = now.wall;
     let mut due = Due::default();
     let Some(instants) = schedule.instants() else { return due };
@@ -105,19 +117,18 @@ pub(crate) fn due_beside(
     // overlap policy.
     let is_earlier =
         |(instant, run): &(u64, Run)| *instant > soon || (*instant <= cursor && (!is_ahead || run.settled));
-    let (earlier, begun): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        begun(now, spec, claims, is_lost).into_iter().partition(is_earlier);
+    let (earlier, begun): (BTreeMap<_, _>, BTreeMap<_, _>) = runs.into_iter().partition(is_earlier);
     due.sizes = begun.iter().chain(&earlier).map(|(instant, run)| (*instant, run.size)).collect();
 
     let backlog = Backlog { wall, cursor, schedule, instants, begun: &begun };
-    if spec.replicas == 0 {
+    if tasks_per_run == 0 {
         backlog.suspend(requested, &mut due);
         return due;
     }
 
     let (fresh, examined_through) = backlog.unstarted(&mut due);
     // The open runs together stay within the limit on the tasks of an app.
-    let runs_max = RUNS_MAX.min((REPLICAS_MAX / spec.run_size()).max(1) as usize);
+    let runs_max = RUNS_MAX.min((REPLICAS_MAX / tasks_per_run).max(1) as usize);
     apply_policies(wall, runs_max, schedule, (&earlier, requested), &begun, fresh, &mut due);
 
     backlog.settle(examined_through, &mut due);
@@ -278,14 +289,14 @@ fn apply_policies(
 
 /// The state of the run for one scheduled time.
 #[derive(Debug)]
-struct Run {
+pub(super) struct Run {
     /// Whether the run needs no further action.
-    settled: bool,
-    live: bool,
+    pub settled: bool,
+    pub live: bool,
     /// When its last task ended, in ms since the Unix epoch.
-    ended: u64,
+    pub ended: u64,
     /// The number of tasks.
-    size: u32,
+    pub size: u32,
 }
 
 /// Every run that has a claim.

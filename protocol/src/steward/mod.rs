@@ -11,6 +11,7 @@
 //! - [`cron`] and [`mod@array`]: schedules and job arrays. `overlap`: requested runs of a schedule.
 //!   `last_run`: the result of a schedule's latest run.
 //! - `run`: the state and the result of a job's run.
+//! - `pipeline`: the jobs that a schedule runs after its own.
 //! - `backups`: when the backup of a volume is due, retried or overdue.
 //! - [`repository`]: which backup is the latest, which ones go, and what a check reads.
 //! - `certificates`: the time, the challenge and the machine of the next order for a certificate.
@@ -37,6 +38,7 @@ pub(crate) mod judge;
 pub(crate) mod last_run;
 pub(crate) mod ordered;
 pub(crate) mod overlap;
+pub(crate) mod pipeline;
 pub(crate) mod readiness;
 pub mod reconcile;
 mod reopen;

@@ -38,6 +38,17 @@ pub(crate) struct RequestedRuns<'a> {
     ended: u64,
 }
 
+/// The requested runs of a pipeline, as far as one step cannot see them. Each has its time and its name.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PipelineRequests {
+    /// The runs that have passed the first step and have not ended.
+    pub in_later_steps: Vec<(u64, String)>,
+    /// The latest run. A scheduled one has an empty name.
+    pub latest: Option<(u64, String)>,
+    /// When the last task of a finished run ended, in ms since the Unix epoch.
+    pub ended: u64,
+}
+
 impl<'a> RequestedRuns<'a> {
     /// `now.wall` must be the time according to the majority of machines.
     pub(crate) fn new<'o>(
@@ -68,6 +79,16 @@ impl<'a> RequestedRuns<'a> {
         }
         found.open.order_by_key(|run| (run.at, run.name));
         found
+    }
+
+    /// Adds what happens in the other steps of a pipeline.
+    pub(super) fn within(mut self, pipeline: &'a PipelineRequests) -> Self {
+        for (at, name) in &pipeline.in_later_steps {
+            self.open.push(OpenRun { at: *at, name, slots: Vec::new(), has_begun: true });
+        }
+        self.latest = self.latest.max(pipeline.latest.as_ref().map(|(at, name)| (*at, name.as_str())));
+        self.ended = self.ended.max(pipeline.ended);
+        self
     }
 
     /// The time until which a requested run was active, in ms since the Unix epoch. `MAX` means that one still is.

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::pipeline::Turn;
 use super::slot::Outdated;
 use crate::base::ids::ClaimId;
 use crate::ledger::index::ClaimEntry;
@@ -64,6 +65,8 @@ pub(crate) struct Readiness {
     pub has_sidecars: bool,
     /// For a sidecar, the slots whose owner has ended for good. They need no task.
     pub ownerless: BTreeSet<String>,
+    /// For a step of a pipeline, its share in the pipeline's runs.
+    pub turn: Option<Turn>,
     /// An injected bug: scaling down ignores which tasks work.
     pub scales_down_by_slot: bool,
 }

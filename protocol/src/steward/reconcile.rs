@@ -387,11 +387,18 @@ impl<C: ClusterState> Pass<'_, C> {
         let Work { spec, revision, .. } = *work;
         let is_lost = |machine: &PeerId| loss_of(cluster, spec, machine) == Loss::Lost;
         let mut slots = requested_slots(work);
-        let requested = RequestedRuns::new(now, spec, work.runs, |slot| work.outcomes.get(slot), claims);
+        let mut requested = RequestedRuns::new(now, spec, work.runs, |slot| work.outcomes.get(slot), claims);
+        let turn = self.readiness.turn.as_ref();
+        if let Some(turn) = turn {
+            requested = requested.within(&turn.requests);
+        }
 
         let mut scheduled = None;
         if let Some(schedule) = &spec.schedule {
-            let due = cron::due_beside(now, spec, schedule, work.cursor, (claims, &requested), is_lost);
+            let due = match turn {
+                Some(turn) => turn.due.clone(),
+                None => cron::due_beside(now, spec, schedule, work.cursor, (claims, &requested), is_lost),
+            };
             self.follow_schedule(&due, count, plan);
             slots.extend(due.run.iter().chain(&due.replaced).flat_map(|instant| due.slots(*instant, spec)));
             scheduled = Some(due);
@@ -407,6 +414,9 @@ impl<C: ClusterState> Pass<'_, C> {
         if let Some(due) = scheduled {
             requested.apply((spec, revision), &due, (claims, work.given), is_lost, plan);
             plan.due = Some(due);
+        }
+        if let Some(turn) = turn {
+            turn.withhold(plan);
         }
         slots
     }

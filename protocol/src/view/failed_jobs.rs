@@ -25,6 +25,16 @@ impl View<'_> {
     /// The latest run of an active schedule, if it has failed and no dispatched run has succeeded since.
     pub(super) fn failed_run(&self, document: &Document, service: &str) -> Option<FailedRun> {
         let spec = document.spec.services.get(service).filter(|spec| spec.schedule.is_some() && spec.replicas > 0)?;
+        if let Some(failed) = self.failed_pipeline(document, service) {
+            return Some(failed);
+        }
+
+        // A pipeline has one result. But a step that is retried without a limit keeps its run from having any.
+        let is_step = spec.first_step().is_some() || !document.spec.steps_of(service).is_empty();
+        if is_step && spec.retries_max().is_some() {
+            return None;
+        }
+
         let slots = self.brain.index().slots(&document.app, service)?;
         let claim: &Claim = &last_result(spec, slots, self.brain.env.majority_now().wall)?.claim;
         let is_repeat = |outcome: &Outcome| outcome.exit_code == Some(0) && outcome.ended_at > claim.ended_at;

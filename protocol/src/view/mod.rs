@@ -64,6 +64,7 @@ mod outgoing;
 mod outlook;
 mod overview;
 mod paths;
+mod pipelines;
 mod places;
 mod pool_demand;
 mod port_reports;

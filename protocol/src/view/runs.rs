@@ -30,7 +30,7 @@ impl View<'_> {
         let mut runs = Vec::new();
         for (_, document) in self.living_of(app).filter(|(app, _)| !app.is_framework()) {
             for (name, service) in &document.spec.services {
-                runs.extend(self.runs_of(document, name, service));
+                runs.extend(self.whole_runs_of(document, name, service));
             }
         }
         runs
@@ -53,7 +53,11 @@ impl View<'_> {
         let Some((_, document)) = self.living_of(Some(app)).next() else { return Vec::new() };
 
         let jobs = document.spec.services.iter().filter(|(name, _)| service.is_none_or(|only| only == *name));
-        let runs = jobs.flat_map(|(name, spec)| self.runs_of(document, name, spec));
+        let runs = jobs.flat_map(|(name, spec)| match service.and(spec.first_step()) {
+            // The name of a later step means its part in the runs of its pipeline.
+            Some(_) => self.runs_of(document, name, spec),
+            None => self.whole_runs_of(document, name, spec),
+        });
         let narrow = |run: JobRun| match last {
             Some(slot) if run.run.as_deref() != Some(slot) => only_task(run, slot),
             _ => Some(run),
@@ -76,8 +80,9 @@ impl View<'_> {
 
         let mut slots: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for run in runs {
-            let unfinished = run.tasks.into_iter().filter(|task| !task.state.has_ended());
-            slots.entry(run.service).or_default().extend(unfinished.map(|task| task.slot));
+            for task in run.tasks.into_iter().filter(|task| !task.state.has_ended()) {
+                slots.entry(task.service().to_string()).or_default().push(task.slot);
+            }
         }
         Some(slots)
     }
@@ -215,7 +220,7 @@ impl View<'_> {
         TaskCounts::of(own.map(|slot| job.task(slot, !is_stopped).state))
     }
 
-    fn job_task(&self, task: String, (index, slot): (u32, String), verdict: &Verdict<'_>) -> JobTask {
+    pub(super) fn job_task(&self, task: String, (index, slot): (u32, String), verdict: &Verdict<'_>) -> JobTask {
         let Verdict { state, outcome, claim: entry, started_at } = *verdict;
         let claim = entry.map(|entry| &*entry.claim);
 
@@ -286,8 +291,9 @@ impl View<'_> {
         let mut records: Vec<_> = changes.filter_map(|(owner, key)| self.brain.state().record(owner, key)).collect();
         records.order_by_key(|record| record.stamp);
 
-        let mut decoded =
-            records.iter().filter_map(|record| Some((ClassifiedChange::decode(record.value.as_deref()?)?, record.stamp)));
+        let mut decoded = records
+            .iter()
+            .filter_map(|record| Some((ClassifiedChange::decode(record.value.as_deref()?)?, record.stamp)));
         decoded.find(|(change, _)| change.class.kind == ChangeKind::Deploy)
     }
 
@@ -338,7 +344,7 @@ fn scheduled_runs(job: &Job<'_>, wanted: &BTreeSet<&str>) -> Members {
 }
 
 /// Derives a run's state, times and cause from its tasks.
-fn sum_up(run: &mut JobRun) {
+pub(super) fn sum_up(run: &mut JobRun) {
     run.counts = TaskCounts::of(run.tasks.iter().map(|task| task.state));
     run.state = state_of(run.counts);
     run.started_at_ms = run.tasks.iter().filter_map(|task| task.started_at_ms).min();
@@ -357,7 +363,7 @@ fn sum_up(run: &mut JobRun) {
 
 /// Reduces a run to the task in `slot`, if it has that task.
 fn only_task(mut run: JobRun, slot: &str) -> Option<JobRun> {
-    run.tasks.retain(|task| task.slot == slot);
+    run.tasks.retain(|task| task.slot == slot && task.service() == run.service);
     run.name = run.tasks.first()?.task.clone();
     sum_up(&mut run);
     Some(run)

@@ -21,9 +21,17 @@ impl View<'_> {
     }
 
     fn schedule_row(&self, document: &Document, name: &str, service: &ServiceSpec) -> Option<ScheduleRow> {
-        let schedule = service.schedule.as_ref()?;
+        let schedule = service.own_schedule()?;
+        let steps = document.spec.steps_of(name);
         let (stopped, now) = (service.replicas == 0, self.brain.env.majority_now().wall);
-        let claims = self.brain.index().slots(&document.app, name).into_iter().flat_map(|slots| slots.values());
+        let jobs = std::iter::once(name).chain(steps.iter().skip(1).copied());
+        let claims =
+            jobs.filter_map(|job| self.brain.index().slots(&document.app, job)).flat_map(|slots| slots.values());
+        let last_run = if steps.is_empty() {
+            self.last_run(document, name, service, now)
+        } else {
+            self.pipeline_result(document, name)
+        };
         let running = claims.flatten().filter(|entry| {
             entry.claim.state == ClaimState::Running && self.brain.members().state(&entry.owner) <= State::Suspect
         });
@@ -34,7 +42,7 @@ impl View<'_> {
             time_zone: if schedule.time_zone.is_empty() { "UTC".into() } else { schedule.time_zone.clone() },
             stopped,
             running: running.count() as u32,
-            last_run: self.last_run(document, name, service, now),
+            last_run,
             next_run: schedule.instants().filter(|_| !stopped).and_then(|times| times.after(now)).map(rfc3339),
         }))
     }

@@ -55,6 +55,7 @@ mod order;
 mod outages;
 mod overload;
 mod packed_frames;
+mod pipelines;
 mod places;
 mod pools;
 mod quotas;

@@ -64,6 +64,13 @@ pub struct JobTask {
     pub ended_at_ms: Option<u64>,
 }
 
+impl JobTask {
+    /// The task's service. In a pipeline, that may be a later step than the service of its run.
+    pub fn service(&self) -> &str {
+        self.task.split('.').nth(1).unwrap_or_default()
+    }
+}
+
 /// The number of a run's tasks in each state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Build)]
 #[serde(default)]

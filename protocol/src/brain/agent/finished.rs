@@ -3,7 +3,7 @@
 //! A busy machine has thousands of them. Each cleanup therefore takes them out of the bidder, whose entries are large and
 //! are scanned for many decisions. `bundles` handles the claims of frameworks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Agent, history_share};
@@ -12,7 +12,7 @@ use crate::base::ids::{AppId, ClaimId, TaskId};
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::context::{Context, Urgency};
 use crate::brain::env::Env;
-use crate::brain::rules::revision_of;
+use crate::brain::rules::{pipeline_of, revision_of};
 use crate::brain::state::State;
 use crate::brain::volumes;
 use crate::ledger::record::Kind;
@@ -103,9 +103,11 @@ impl Agent {
         let early = finished[expired..count].iter().filter(|(_, id)| history_share::may_go_early(env, &kept[id]));
         let due = finished[..expired].iter().chain(early).map(|(_, id)| *id);
         let mut deciding = BTreeMap::new();
+        let mut needed = BTreeMap::new();
         let mut may_drop = |claim: &Claim| {
             is_recorded(&env.cx, &env.state, claim)
                 && !shows_last_run(env, claim, &mut deciding)
+                && !is_needed_by_pipeline(env, claim, &mut needed)
                 && !volumes::marks_host_data(env, claim)
         };
         let due: Vec<ClaimId> = due.filter(|id| forgetful || may_drop(&kept[id])).take(at_once).collect();
@@ -134,6 +136,19 @@ fn shows_last_run(env: &Env, claim: &Claim, deciding: &mut BTreeMap<(AppId, Stri
     };
     array::instant(slot).is_some()
         && deciding.entry((app.clone(), service.clone())).or_insert_with(find).as_ref() == Some(slot)
+}
+
+/// Whether a pipeline needs the claim to go on, or to show its latest result. `needed` caches such runs by service.
+fn is_needed_by_pipeline(env: &Env, claim: &Claim, needed: &mut BTreeMap<(AppId, String), BTreeSet<String>>) -> bool {
+    let TaskId { app, service, slot } = &claim.task;
+    let Some(run) = array::parts(slot).0 else { return false };
+
+    let find = || {
+        let document = env.state.documents().get(app).filter(|document| !document.deleted);
+        let pipeline = document.and_then(|document| pipeline_of(env, document, service));
+        pipeline.map(|pipeline| pipeline.needed_runs()).unwrap_or_default()
+    };
+    needed.entry((app.clone(), service.clone())).or_insert_with(find).contains(run)
 }
 
 /// Whether the claim can be dropped without losing an outcome.

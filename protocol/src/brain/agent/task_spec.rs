@@ -11,7 +11,7 @@ use crate::brain::rules::file_servers;
 use crate::model::app::DEFAULT_CPU_MILLIS;
 use crate::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_PREFIX, MEMORY_BYTES, PORT_PREFIX};
 use crate::model::{Claim, PortBinding, Resources, TaskOptions, TaskSpec, port_variable};
-use crate::steward::{array, cron};
+use crate::steward::{array, cron, pipeline};
 use crate::wire::market::Award;
 
 impl Agent {
@@ -128,6 +128,9 @@ fn describe_resources(environment: &mut BTreeMap<String, String>, claim: &Claim)
 
 /// Sets the variables that identify a task, its machine and its run.
 fn describe_task(environment: &mut BTreeMap<String, String>, env: &Env, award: &Award, claim: &Claim) {
+    // All steps of a pipeline share the ID of their run.
+    let job = environment.remove(pipeline::FIRST_STEP).unwrap_or_else(|| claim.task.service.clone());
+
     let mut set = |name: String, value: String| {
         environment.insert(name, value);
     };
@@ -144,7 +147,7 @@ fn describe_task(environment: &mut BTreeMap<String, String>, env: &Env, award: &
     set("RIALTO_TASK_COUNT".into(), count.to_string());
 
     if let Some(run) = run {
-        set("RIALTO_RUN_ID".into(), cron::run_id(&claim.task.app, &claim.task.service, run));
+        set("RIALTO_RUN_ID".into(), cron::run_id(&claim.task.app, &job, run));
     }
     if let Some(instant) = array::instant(&claim.task.slot) {
         set("RIALTO_SCHEDULED_AT".into(), rfc3339(instant));

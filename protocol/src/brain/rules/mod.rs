@@ -7,6 +7,7 @@
 //! - `switches`: whether the tasks of a block volume can all leave their machine.
 //! - `disk`: the disk quota that keeps a task or its volumes from being placed.
 //! - `slots`: the slots that a service needs, and the machines that they are tied to.
+//! - `pipelines`: the state of a pipeline's runs.
 //! - `terms`: the contents of solicitations and awards.
 //! - `stop_order`: which services must end before which.
 //! - `file_servers`: which tasks mount the files of which service.
@@ -26,6 +27,7 @@ mod filter;
 mod fitness;
 pub(crate) mod holds;
 mod images;
+mod pipelines;
 mod policy;
 mod preemption;
 mod restarts;
@@ -46,6 +48,8 @@ pub(crate) use filter::{passed_over, unfit};
 pub(super) use fitness::decline_for_lack;
 pub(crate) use fitness::{Lack, Needs};
 pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable, stranded_image};
+pub(crate) use pipelines::pipeline_of;
+pub(super) use pipelines::turn_of;
 pub(super) use policy::{limits_of, unfit_for_namespace};
 pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption};
 pub(crate) use restarts::{encode_claim, restarts};

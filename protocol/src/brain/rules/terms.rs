@@ -12,6 +12,7 @@ use crate::membership::State;
 use crate::model::namespace::{qualify, unqualify};
 use crate::model::rank::Rank;
 use crate::model::{AppSpec, ServiceRef, ServiceSpec, TaskOptions};
+use crate::steward::pipeline::FIRST_STEP;
 use crate::wire::market::{Award, Slot, Solicit};
 
 /// The image name that stands for the host's own file system.
@@ -90,6 +91,10 @@ pub(in crate::brain) fn award(
     let mut container = spec.container.clone();
     let log_bytes_max = spec.options().logging.bytes_max();
     container.set_options(build!(TaskOptions { log_bytes_max, ..container.options().clone() }));
+
+    // The machine derives the run's ID from this name, and may not have the app's document yet.
+    let mut environment = spec.environment.clone();
+    environment.extend(spec.first_step().map(|first| (FIRST_STEP.to_string(), first.to_string())));
     Award {
         auction,
         bid,
@@ -103,7 +108,7 @@ pub(in crate::brain) fn award(
         image_at,
         pull: spec.pull,
         command: spec.command.clone(),
-        environment: spec.environment.clone(),
+        environment,
         ports: spec.ports.clone(),
         limits: limits_of(env, app, spec),
         container,

@@ -23,6 +23,7 @@
 //! - `summaries`: records the peak use of services.
 //! - `traffic`: handles the reports of proxies, and judges the responses of a new revision.
 //! - `frameworks`: places the tasks of frameworks.
+//! - `pipelines`: passes a requested run on to the later steps of a pipeline.
 //! - `gangs`: starts the members of complete gangs.
 //! - `sidecars`: places each sidecar next to its owner.
 //! - `dependencies`: starts tasks in order after a reboot, a stop or a restart.
@@ -54,6 +55,7 @@ mod holds;
 mod migration;
 mod pacing;
 mod penalties;
+mod pipelines;
 mod plan;
 mod port_census;
 mod prepare;

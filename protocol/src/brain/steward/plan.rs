@@ -144,8 +144,17 @@ impl Steward {
         let prepared = self.readiness(env, app, name, revision);
         let is_rolling_out = work.progress.is_some_and(|progress| progress.is_on());
         let pull_error = if is_rolling_out { rollout::last_pull_error(claims, revision) } else { None };
-        let readiness =
-            Readiness { errors, pull_error, ready_since, has_sidecars, ownerless, scales_down_by_slot, ..prepared };
+        let turn = rules::turn_of(env, document, name, service);
+        let readiness = Readiness {
+            errors,
+            pull_error,
+            ready_since,
+            has_sidecars,
+            ownerless,
+            turn,
+            scales_down_by_slot,
+            ..prepared
+        };
         let mut plan = reconcile_with(now, Some(work), claims, &self.surroundings(env), &readiness);
 
         // The planner sees only this service. These steps account for the others.
@@ -258,7 +267,8 @@ pub(crate) fn blocking_dependency(
 /// Describes why a service does not meet a condition. `None` if it does, or if it no longer exists.
 fn unmet(env: &Env, app: &AppId, spec: &AppSpec, name: &str, condition: Condition) -> Option<String> {
     let document = env.state.documents().get(app)?;
-    let service = spec.services.get(name)?;
+    // The steps of a pipeline wait for each other within each run, which `steward::pipeline` decides.
+    let service = spec.services.get(name).filter(|service| service.schedule.is_none())?;
 
     let is_away = |machine: &PeerId| env.peers.members().loss(env.cx.now(), machine, 0) != Loss::No;
     let outcomes = document.outcomes_by_slot(name);
@@ -292,7 +302,10 @@ pub(crate) fn shown_slots(
     let now = env.majority_now();
     let requested = RequestedRuns::new(now, service, runs, |slot| document.outcome(name, slot), claims);
     let is_lost = |machine: &PeerId| env.loss(service, machine) == Loss::Lost;
-    let due = cron::due_beside(now, service, schedule, cursor, (claims, &requested), is_lost);
+    let due = match rules::turn_of(env, document, name, service) {
+        Some(turn) => turn.due,
+        None => cron::due_beside(now, service, schedule, cursor, (claims, &requested), is_lost),
+    };
 
     // The steward's clock may be slightly behind, so a due run is shown as pending only after a margin.
     let margin_ms = match schedule.starting_deadline_ms {

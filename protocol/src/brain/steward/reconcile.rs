@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::auctions::AuctionOptions;
 use super::dormancy::Attempt;
 use super::pacing::{StopQuota, UNPACED_SIZE_MAX, app_size};
+use super::pipelines::release_steps;
 use super::{SLOTS_MAX, Steward};
 use crate::base::ids::AppId;
 use crate::base::injected_bug::InjectedBug;
@@ -91,6 +92,7 @@ impl Steward {
         let spec = self.review_sizes(env, app, spec);
         self.review_sleep(env, app, &spec);
         self.evaluate_conditions(env, app, &spec, is_paced);
+        release_steps(env, app, &spec);
 
         let PlanTotals { overlaps, outcomes } = self.reconcile_services(env, app, &spec);
 
