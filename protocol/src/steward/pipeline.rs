@@ -15,12 +15,12 @@ use super::overlap::{PipelineRequests, RequestedRuns};
 use super::reconcile::{Plan, Wait};
 use super::run::Job;
 use super::{array, reopen};
-use crate::api::{JobState, TaskCounts};
 use crate::base::ids::PeerId;
 use crate::base::time::Now;
 use crate::ledger::Document;
 use crate::ledger::document::RUNS_MAX;
 use crate::ledger::index::Slots;
+use crate::model::job_state::{JobState, TaskCounts};
 use crate::model::schedule::{instant_of, slot_of};
 use crate::model::{Overlap, RequestedRun, Schedule, ServiceSpec};
 
