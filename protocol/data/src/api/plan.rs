@@ -7,6 +7,7 @@ mod autoscale;
 mod host_paths;
 mod later_restarts;
 mod left_data;
+mod limits;
 mod networks;
 mod port_variable;
 mod projects;
@@ -131,6 +132,7 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
 
     let mut plan = Plan { app: app.into(), is_new: now.is_none(), services: services.collect(), notes };
     if let Some(now) = now {
+        plan.add_changed_limits(now, then);
         plan.add_later_restarts(now, then);
     }
     plan
@@ -190,6 +192,7 @@ fn as_stored(then: &ServiceSpec, now: Option<&ServiceSpec>) -> ServiceSpec {
     let Some(now) = now else { return then };
     then.address = now.address;
     then.restarts = now.restarts;
+    then.inherit_revision(Some(now));
     let mut options = then.options().clone();
     options.route_history.clone_from(&now.options().route_history);
     options.server = now.options().server;
@@ -210,6 +213,7 @@ fn fields(now: &ServiceSpec, then: &ServiceSpec) -> Vec<FieldChange> {
     let flat = |spec: &ServiceSpec| {
         let mut found = BTreeMap::new();
         flatten(&serde_json::to_value(spec).unwrap_or_default(), String::new(), &mut found);
+        found.remove("metadata.options.kept_revision");
         found
     };
     let (before, after) = (flat(now), flat(then));

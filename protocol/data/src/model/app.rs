@@ -264,8 +264,14 @@ impl ServiceSpec {
     /// A hash of the fields that affect a running container.
     ///
     /// It excludes the replica count, the schedule, dependencies, metadata, aliases, and the autoscaling, pull, restart,
-    /// loss, health, placement and rollout policies. Changing only those restarts no task.
+    /// loss, health, placement and rollout policies. Changing only those restarts no task. A deployed job also keeps
+    /// its revision when only its limits change.
     pub fn revision(&self) -> u64 {
+        self.kept_revision().unwrap_or_else(|| self.computed_revision())
+    }
+
+    /// The revision that follows from the fields alone.
+    pub(super) fn computed_revision(&self) -> u64 {
         let running = ServiceSpec {
             replicas: 0,
             autoscale: None,

@@ -12,7 +12,7 @@
 //! - Networks of a service: [`attachment`]. The rules for names: [`names`].
 //! - The volumes, names and addresses of single replicas: `replica` and `template`.
 //! - Reservations that follow the measured use: [`auto_resources`].
-//! - Which services are servers, and which are jobs: `server`.
+//! - Which services are servers, and which are jobs: `server`. The revision of a job whose limits change: `kept_revision`.
 //! - Disruption budgets: [`disruption`]. Sidecars and steps before a task: [`sidecar`].
 //! - Options that the closed types cannot hold: [`options`].
 //! - The volumes on a machine's disks: [`volume_scan`]. The bind mounts that hold data: `host_data`.
@@ -75,6 +75,7 @@ pub mod hold;
 mod host_data;
 pub mod host_namespace;
 pub mod images;
+mod kept_revision;
 pub mod kind;
 pub mod lease;
 pub mod limits;

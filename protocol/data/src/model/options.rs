@@ -79,6 +79,15 @@ pub struct ServiceOptions {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(skip)]
     pub(crate) job: bool,
+    /// The revision that a job has kept through a change of its limits. The peer that admits a deploy sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) kept_revision: Option<String>,
+    /// Marks a single run that no client follows. The peer that accepts the run sets it.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    #[doc(hidden)]
+    pub detached: bool,
 }
 
 /// Limits the output that a machine keeps of each task.

@@ -42,6 +42,10 @@ enum Usage {
 /// A row of the table: the protocol version, the features that need it, and their fallback.
 type Row = (u32, Usage, Option<Fallback>);
 
+/// The feature by which a job keeps its revision.
+#[doc(hidden)]
+pub const KEPT_REVISION: &str = "changing a job's limits without repeating its tasks";
+
 /// Among features of the same version, messages name the one that comes first.
 const FEATURES: &[Row] = {
     use Usage::{App, FirstOf, Flag, Name};
@@ -90,6 +94,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_V6, App("a sidecar's owner with restart: no or on-failure", has_owner_that_may_end), None),
         (PROTOCOL_V6, Flag("a server with restart: no or on-failure", |one| one.options().server), Some(ONLY_JOBS)),
         (PROTOCOL_V6, Flag("a job that resembles a server", ServiceSpec::is_stated_job), Some(UNSTATED_JOBS)),
+        (PROTOCOL_V6, Flag(KEPT_REVISION, |one| one.options().kept_revision.is_some()), Some(NEW_REVISIONS)),
         (PROTOCOL_V6, Flag("dns", |one| !one.container.network.dns.is_empty()), Some(MACHINE_RESOLVERS)),
     ]
 };
@@ -111,6 +116,7 @@ const ONLY_JOBS: Fallback = Fallback {
     warning: Some("services with restart: no or on-failure are treated as jobs"),
 };
 const UNSTATED_JOBS: Fallback = Fallback { remove: |service| service.set_stated_job(false), warning: None };
+const NEW_REVISIONS: Fallback = Fallback { remove: |service| service.inherit_revision(None), warning: None };
 const MACHINE_RESOLVERS: Fallback = Fallback {
     remove: |service| service.container.network.dns.clear(),
     warning: Some("tasks use the name servers of their machine"),

@@ -1,7 +1,5 @@
 //! Applies the changes to a service that need no restart to its running claims.
 
-use std::sync::Arc;
-
 use super::Agent;
 use super::tasks::spec_key;
 use crate::base::codec::encode;
@@ -14,7 +12,7 @@ use crate::market::bidder::LocalClaim;
 use crate::model::{Claim, ClaimState, OnLost, ServiceSpec, TaskSpec};
 
 impl Agent {
-    /// Updates running claims when a service's priority, isolation timeout, drain period or retry policy changes.
+    /// Updates running claims when a service's priority, isolation timeout, drain period, deadline or retry policy changes.
     pub(super) fn follow_apps(&mut self, env: &mut Env) {
         let apps = env.dirty.take_specs();
         if apps.is_empty() {
@@ -37,10 +35,15 @@ impl Agent {
                 claims.push(Claim { priority: service.priority, ..claim.clone() });
             }
             let (stop_when_isolated_ms, drain_ms) = (service.stop_when_isolated_ms, service.drain_ms());
+            let deadline_ms = service.batch.deadline_ms;
             if let Some(spec) = spec
-                && (spec.stop_when_isolated_ms, spec.drain_ms) != (stop_when_isolated_ms, drain_ms)
+                && (spec.stop_when_isolated_ms, spec.drain_ms, spec.deadline_ms)
+                    != (stop_when_isolated_ms, drain_ms, deadline_ms)
             {
-                specs.push((claim.id, TaskSpec { stop_when_isolated_ms, drain_ms, ..TaskSpec::clone(spec) }));
+                specs.push((
+                    claim.id,
+                    TaskSpec { stop_when_isolated_ms, drain_ms, deadline_ms, ..TaskSpec::clone(spec) },
+                ));
             }
         }
         for (id, once) in once {
@@ -53,9 +56,7 @@ impl Agent {
         for (id, spec) in specs {
             let local = Local { key: spec_key(&id), value: Some(encode(&spec)) };
             env.cx.write_local(local, Urgency::Ordinary);
-            if let Some(mine) = self.bidder.claims.get_mut(&id) {
-                mine.spec = Some(Arc::new(spec));
-            }
+            self.bidder.update_spec(env.cx.now(), &id, spec);
         }
     }
 }

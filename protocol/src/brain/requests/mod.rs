@@ -8,6 +8,7 @@
 //! - `features`: keeps the features that older peers would misread out of a mixed cluster.
 //! - `images`: resolves image names to digests, and refuses a rollback to an image that is gone.
 //! - `isolation`: keeps the change records of namespaces apart, and each namespace within its share of the writes.
+//! - `limits`: lets a job keep its revision when only its limits change.
 //! - `replicas`: checks that replicas have their stable addresses.
 //! - `services`: stops, starts and deploys some services of an app.
 //! - `shipped`: refuses a spec whose shipped content no machine has.
@@ -16,6 +17,7 @@ mod dry_run;
 mod features;
 mod images;
 mod isolation;
+mod limits;
 mod replicas;
 mod rollout;
 mod services;
@@ -200,6 +202,7 @@ impl Requests {
             spec = with_restarts(env, &app, spec);
             spec = edits::with_changed_secrets(env, &app, spec);
             spec = with_digests(env, &app, spec);
+            spec = limits::with_kept_revisions(env, &app, spec, &mut warnings);
         }
 
         let spec = with_times(env, &app, spec);

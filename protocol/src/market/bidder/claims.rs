@@ -104,6 +104,24 @@ impl Bidder {
         self.unreviewed.insert(*id);
     }
 
+    /// Replaces the spec of a live claim. A changed deadline still counts from the task's start.
+    pub(crate) fn update_spec(&mut self, now: Now, id: &ClaimId, spec: TaskSpec) {
+        let Some(mine) = self.claims.get_mut(id) else { return };
+        let has_new_deadline = mine.spec.as_ref().is_none_or(|old| old.deadline_ms != spec.deadline_ms);
+        let spec = Arc::new(spec);
+        mine.spec = Some(spec.clone());
+        if !has_new_deadline {
+            return;
+        }
+
+        mine.due_ms = None;
+        if let Some(started_at) = mine.claim.started_at {
+            mine.runs(now, started_at);
+        }
+        self.timed.remove(id);
+        self.index_spec(*id, &spec);
+    }
+
     fn index_spec(&mut self, id: ClaimId, spec: &TaskSpec) {
         if spec.deadline_ms.is_some() {
             self.timed.insert(id);
