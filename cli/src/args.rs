@@ -83,7 +83,7 @@ pub use notify::{Notify, NotifyAdd};
 pub use pools::{Pool, PoolSettings};
 use regular::grammar;
 pub use regular::visible_grammar;
-pub use rollouts::{Job, Rollout, RolloutStatus};
+pub use rollouts::{Job, Retry, Rollout, RolloutStatus};
 pub use routes::{AcmeAccount, AcmeAction, Route, RouteConfig};
 pub use run::{Gpus, Run};
 pub use scheduling::{Advise, Explain, Forecast, ForecastAction, Foresee, Rebalance, Usage};

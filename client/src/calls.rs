@@ -9,6 +9,7 @@ mod images;
 mod locks;
 mod log_search;
 mod results;
+mod retry;
 mod rights;
 mod routes;
 mod runs;

@@ -14,6 +14,7 @@ use crate::model::hardware::Host;
 use crate::model::listeners::Listeners;
 use crate::model::namespace::Namespace;
 use crate::model::network::OverflowSetting;
+use crate::model::resources::MEMORY_BYTES;
 use crate::model::secret::{Seal, Secret};
 use crate::model::snapshots::SnapshotRecord;
 pub use crate::model::task::TaskReport;
@@ -96,6 +97,8 @@ pub enum Input {
     InjectOutageBug(crate::base::injected_bug::OutageBug),
     #[doc(hidden)]
     InjectResultBug(crate::base::injected_bug::ResultBug),
+    #[doc(hidden)]
+    InjectRetryBug(crate::base::injected_bug::RetryBug),
     /// Makes a simulated peer confine the single runs that it accepts, whatever their rate and the cluster's size.
     #[doc(hidden)]
     ConfineRuns(Option<crate::base::injected_bug::ConfinementBug>),
@@ -248,6 +251,34 @@ pub enum ServiceAction {
     Start { service: Option<String> },
     /// Sets the named services to their specifications in `spec`.
     Deploy { spec: AppSpec, services: Vec<String> },
+    /// Runs tasks again that have ended.
+    Retry(Retry),
+}
+
+/// The change of a [`ServiceAction::Retry`].
+#[derive(Clone, Debug, Default)]
+pub struct Retry {
+    /// By service and slot, the last attempt of each task. Only later attempts count for its result.
+    pub tasks: std::collections::BTreeMap<String, std::collections::BTreeMap<String, u32>>,
+    /// The new memory reservation and limit of those services.
+    pub memory_bytes: Option<u64>,
+    /// Their new deadline.
+    pub deadline_ms: Option<u64>,
+}
+
+impl Retry {
+    /// Gives the services of the tasks their new limits.
+    #[must_use]
+    pub fn with_limits(&self, mut spec: AppSpec) -> AppSpec {
+        for (_, service) in spec.services.iter_mut().filter(|(name, _)| self.tasks.contains_key(*name)) {
+            if let Some(bytes) = self.memory_bytes {
+                service.reservations.set(MEMORY_BYTES, bytes);
+                service.limits.set(MEMORY_BYTES, bytes);
+            }
+            service.batch.deadline_ms = self.deadline_ms.or(service.batch.deadline_ms);
+        }
+        spec
+    }
 }
 
 impl From<Request> for ClientRequest {

@@ -119,6 +119,7 @@ impl From<Input> for Trigger {
             Input::InjectSleepBug(bug) => Trigger::InjectSleepBug(bug),
             Input::InjectHoldBug(bug) => Trigger::InjectHoldBug(bug),
             Input::InjectResultBug(bug) => Trigger::InjectResultBug(bug),
+            Input::InjectRetryBug(bug) => Trigger::InjectRetryBug(bug),
             Input::InjectOutageBug(bug) => Trigger::InjectOutageBug(bug),
             Input::ConfineRuns(bug) => Trigger::ConfineRuns(bug),
             Input::InjectSummaryBug(bug) => Trigger::InjectSummaryBug(bug),

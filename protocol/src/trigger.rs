@@ -129,6 +129,8 @@ pub enum Trigger {
     InjectResizeBug(ResizeBug),
     /// Injects a bug in the judge of changes.
     InjectResultBug(crate::base::injected_bug::ResultBug),
+    /// Injects a bug in the handling of retries.
+    InjectRetryBug(crate::base::injected_bug::RetryBug),
     /// Injects a bug in the handling of sleeping services.
     InjectSleepBug(SleepBug),
     /// Injects a bug in the handling of spare tasks.

@@ -19,6 +19,7 @@
 //! | The phase of ordered stops, also as a run of its own | [`stop_order`] |
 //! | The phase of block volumes, also as a run of its own | [`mirrors`] |
 //! | The phase of a gang that restarts together, also as a run of its own | [`gangs`] |
+//! | The phase of retries, also as a run of its own | [`retries`] |
 //! | The phase of unfit machines, also as a run of its own | [`fitness`] |
 //! | The phase of routes, also as a run of its own | [`routes`] |
 //! | Proxies, and the phase of sleeping services, also as a run of its own | [`sleep`] |
@@ -80,6 +81,7 @@ pub mod pools;
 mod ranges;
 pub mod resizes;
 mod restore;
+pub mod retries;
 mod rollouts;
 pub mod routes;
 pub mod run;

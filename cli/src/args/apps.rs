@@ -152,7 +152,7 @@ Examples:
   rialto restart shop --detach
 
 A service is restarted by a rollout, as if it had been changed. The command waits until the new
-tasks are ready.")]
+tasks are ready. A job's task that has ended runs again alone.")]
 pub struct Restart {
     /// App, service or task, or the claim ID of one copy of a task [default: the app of the Compose file here].
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]

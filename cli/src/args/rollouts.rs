@@ -1,6 +1,11 @@
 //! Arguments of `rialto rollout` and `rialto job`.
 
+use std::time::Duration;
+
 use clap::{Args as Group, Subcommand};
+use rialto_protocol::compose;
+
+use crate::human;
 
 /// Show, pause, resume or promote a rolling update.
 #[derive(Debug, Subcommand)]
@@ -74,6 +79,33 @@ pub enum Job {
     /// Cancel a run, or one of its tasks. A schedule goes on.
     #[command(after_help = "Examples:\n  rialto job cancel sweep\n  rialto job cancel etl.transform.3")]
     Cancel(Cancel),
+    /// Run the failed and cancelled tasks of a run again, and wait for its result.
+    #[command(after_help = "\
+Examples:
+  rialto job retry sweep --memory 16g
+  rialto job retry etl.transform.3 --deadline 2h --detach
+
+Tasks that have succeeded do not run again. A new limit stays the job's until its next deploy.")]
+    Retry(Retry),
+}
+
+#[derive(Debug, Group)]
+pub struct Retry {
+    /// Run or task to retry. An app or a service stands for its latest run.
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    /// Memory to reserve for each task, which is also the limit, such as `16g`.
+    #[arg(long, value_name = "SIZE", value_parser = compose::memory_limit)]
+    pub memory: Option<u64>,
+    /// Time after which an attempt is stopped and fails.
+    #[arg(long, value_name = "TIME", value_parser = human::duration)]
+    pub deadline: Option<Duration>,
+    /// Do not wait for the result.
+    #[arg(short, long)]
+    pub detach: bool,
+    /// Maximum time to wait; the tasks keep running afterwards [default: no limit].
+    #[arg(long, value_name = "TIME", value_parser = human::duration)]
+    pub timeout: Option<Duration>,
 }
 
 #[derive(Debug, Group)]

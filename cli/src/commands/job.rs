@@ -26,6 +26,7 @@ pub async fn job(client: &Client, out: Output, job: Job) -> Result<Exit, Failure
         }
         Job::Dispatch(dispatch) => run_now(client, out, dispatch).await,
         Job::Cancel(cancel) => super::job_cancel::cancel(client, out, cancel).await,
+        Job::Retry(retry) => super::job_retry::retry(client, out, retry).await,
     }
 }
 

@@ -38,6 +38,7 @@ mod inspect;
 mod invite;
 mod job;
 mod job_cancel;
+mod job_retry;
 mod lock;
 mod lock_program;
 mod lock_session;

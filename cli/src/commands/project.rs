@@ -77,6 +77,7 @@ fn names(command: &mut CliCommand) -> Vec<(&mut String, usize)> {
         CliCommand::Job(Job::Cancel(cancel)) => vec![&mut cancel.name],
         CliCommand::Job(Job::Dispatch(dispatch)) => vec![&mut dispatch.name],
         CliCommand::Job(Job::Ls { name, .. }) => name.iter_mut().collect(),
+        CliCommand::Job(Job::Retry(retry)) => vec![&mut retry.name],
         CliCommand::Logs(logs) => vec![&mut logs.name],
         CliCommand::Port(port) => vec![&mut port.name],
         CliCommand::PortForward(forward) => vec![&mut forward.name],

@@ -6,6 +6,7 @@ use rialto_protocol::model::AppSpec;
 
 use super::change::{Awaited, Before, Subject, Submitted, unconfirmed};
 use super::deadline::Deadline;
+use super::job_retry;
 use crate::args::Restart;
 use crate::exit::Failure;
 use crate::name::Name;
@@ -60,6 +61,10 @@ async fn one(
 ) -> Result<(), Failure> {
     // The other replicas may be down for their own reasons. A job's task may never run again, so its service is awaited.
     let is_job = spec.services.values().any(|service| service.is_batch() || service.schedule.is_some());
+    if is_job && job_retry::has_ended(client, task).await {
+        return job_retry::restart(client, out, task, restart.detach, deadline).await;
+    }
+
     let before = if restart.detach { Before::default() } else { Before::read(client, task.app).await };
     let ended = client.restart(named(restart)).await?.data;
     report(format!("restarting {}", ended.task));

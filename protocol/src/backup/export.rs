@@ -17,7 +17,7 @@ use crate::model::backup_record::{self, BackupRecord};
 use crate::model::restore::Restore;
 use crate::model::setting::Topic;
 use crate::model::{Guard, Mode, OnLost, Outcome, Range, ServiceSpec};
-use crate::steward::{array, cron, slot};
+use crate::steward::{array, cron, retry, slot};
 use crate::view::View;
 
 static NO_SLOTS: Slots = Slots::new();
@@ -187,7 +187,7 @@ fn unrecorded_outcomes(document: &Document, name: &str, service: &ServiceSpec, c
     let at_most_once = service.guard() == Some(Guard::Once) || service.on_lost == OnLost::Retry(0);
     let outcome_of = |(slot, any_revision): (String, bool)| {
         let recorded = document.outcome(name, &slot);
-        if recorded.is_some_and(|outcome| any_revision || outcome.revision == revision) {
+        if recorded.is_some_and(|outcome| any_revision && !retry::is_retry(outcome) || outcome.revision == revision) {
             return None;
         }
         let floor = recorded.map_or(0, |outcome| outcome.attempt);

@@ -35,7 +35,11 @@ pub(crate) fn last_result<'a>(spec: &ServiceSpec, slots: &'a Slots, wall: u64) -
 fn result<'a>(spec: &ServiceSpec, entries: &'a [ClaimEntry]) -> Option<&'a ClaimEntry> {
     let failures =
         || entries.iter().filter(|entry| matches!(entry.claim.state, ClaimState::Exited | ClaimState::Failed));
-    array::last(spec, entries.iter()).or_else(|| {
+
+    // A retry can succeed after a failure that was final.
+    let success =
+        entries.iter().find(|entry| entry.claim.state == ClaimState::Exited && entry.claim.exit_code == Some(0));
+    success.or_else(|| array::last(spec, entries.iter())).or_else(|| {
         let is_looping = spec.batch.retries.is_none() && failures().count() >= FAILURES;
         failures().max_by_key(|entry| entry.claim.attempt).filter(|_| is_looping)
     })

@@ -18,7 +18,8 @@
 //! - [`floating`]: when a machine takes, keeps or gives up a floating address.
 //! - [`snapshots`]: when a volume gets its next snapshot, and which ones go.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement. `rounds`: gangs that restart together.
-//! - `reopen`: the outcomes that no longer count after a change of the restart policy.
+//! - `reopen`: the outcomes that no longer count after a change of the restart policy. `retry`: those that a user
+//!   has withdrawn.
 //! - [`graph`]: dependencies between services. `ordered`: the order in which replicas start.
 
 pub mod array;
@@ -42,6 +43,7 @@ pub mod reconcile;
 mod reopen;
 pub mod repository;
 pub(crate) mod resize;
+pub(crate) mod retry;
 pub mod rollout;
 mod rounds;
 pub(crate) mod run;

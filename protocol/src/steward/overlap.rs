@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::cron::{Due, LATE_MS};
 use super::reconcile::{Plan, Wait};
-use super::{array, slot};
+use super::{array, retry, slot};
 use crate::base::ids::PeerId;
 use crate::base::order::OrderBy;
 use crate::base::time::Now;
@@ -66,6 +66,10 @@ impl<'a> RequestedRuns<'a> {
             found.latest = found.latest.max(Some((at, name.as_str())));
             found.open.extend((!open.slots.is_empty()).then_some(open));
         }
+        // A run with a retried task is active again.
+        if applies && claims.keys().any(|slot| outcome(slot).is_some_and(retry::is_retry)) {
+            found.ended = u64::MAX;
+        }
         found.open.order_by_key(|run| (run.at, run.name));
         found
     }
@@ -98,6 +102,7 @@ impl<'a> RequestedRuns<'a> {
         if schedule.overlap == Overlap::Forbid {
             let has_begun = |run: &&OpenRun<'_>| run.has_begun || run.slots.iter().any(|slot| given.contains(slot));
             let is_busy = !due.run.is_empty()
+                || self.ended == u64::MAX
                 || scheduled().any(|(_, slot)| is_active(slot))
                 || self.open.iter().any(|run| has_begun(&run));
             let waiting = self.open.iter().filter(|run| !has_begun(run)).skip(usize::from(!is_busy));

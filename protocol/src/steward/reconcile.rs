@@ -3,10 +3,11 @@
 //!
 //! A pass evaluates the service's own slots, then those of its runs, and stops the claims that belong to neither.
 //! `revision` then decides which outdated tasks to replace. `working` keeps the tasks that work until others do.
-//! In debug builds, `invariants` checks the finished plan.
+//! `retries` adds the retried tasks of runs. In debug builds, `invariants` checks the finished plan.
 
 #[cfg(debug_assertions)]
 mod invariants;
+mod retries;
 mod revision;
 mod working;
 
@@ -18,7 +19,7 @@ use super::readiness::Readiness;
 use super::rollout::RolloutTimers;
 use super::slot::{Outdated, SlotContext, SlotStatus, end, loss_of, unwanted};
 use super::surplus::stop_surplus;
-use super::{array, gang, ordered, reopen, rounds};
+use super::{array, gang, ordered, reopen, retry, rounds};
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
@@ -297,7 +298,12 @@ impl<C: ClusterState> Pass<'_, C> {
         let outcome = work.outcomes.get(name);
         let machine = work.machines.and_then(|machines| machines.get(name)).copied();
 
-        if let Some(outcome) = outcome {
+        // After a retry, an earlier attempt neither has the slot nor finishes it, even if its machine returns.
+        let retried = outcome.filter(|outcome| retry::is_retry(outcome)).map(|held| retry::split(held, entries));
+        let entries = retried.as_ref().map_or(entries, |(_, later)| later.as_slice());
+        if let Some((withdrawn, _)) = &retried {
+            end(withdrawn, StopReason::Duplicate, plan);
+        } else if let Some(outcome) = outcome {
             let is_current = any_revision || outcome.revision == revision;
             // An outcome from another machine with the same name, such as before a reinstall, does not count here.
             let is_elsewhere = machine.is_some() && outcome.machine.is_some() && outcome.machine != machine;
@@ -373,7 +379,9 @@ impl<C: ClusterState> Pass<'_, C> {
 
         let mut remaining: Vec<_> = outdated.iter().map(|task| (task.owner, task.claim, task.why)).collect();
         if last_round.is_none() {
-            gang::plan_gang(spec, claims, work.given, finished, loss, &mut remaining, plan);
+            // A gang that is retried must be assembled again.
+            let later = retry::without_withdrawn(claims, work.outcomes);
+            gang::plan_gang(spec, later.as_ref().unwrap_or(claims), work.given, finished, loss, &mut remaining, plan);
         } else if !gang::stop_outdated(&mut remaining, plan) {
             rounds::plan(now, work, claims, loss, plan);
         }
@@ -398,10 +406,11 @@ impl<C: ClusterState> Pass<'_, C> {
         }
 
         for (run, request) in work.runs.into_iter().flatten() {
-            for name in array::slots(Some(run), request.size) {
+            for name in array::slots(Some(run), request.size).filter(|name| !self.is_retried(name)) {
                 self.reconcile_slot(&name, request.size, None, count, plan);
             }
         }
+        slots.extend(self.reconcile_retries(scheduled.as_ref(), count, plan));
 
         // The schedule's overlap policy also covers the requested runs.
         if let Some(due) = scheduled {
@@ -419,7 +428,7 @@ impl<C: ClusterState> Pass<'_, C> {
         let outcomes_before = plan.outcomes.len();
         for instant in &due.run {
             let run_size = due.size(*instant, spec);
-            for name in due.slots(*instant, spec) {
+            for name in due.slots(*instant, spec).into_iter().filter(|name| !self.is_retried(name)) {
                 self.reconcile_slot(&name, run_size, None, count, plan);
             }
         }
@@ -435,9 +444,10 @@ impl<C: ClusterState> Pass<'_, C> {
 
         let has_finished =
             |entry: &&ClaimEntry| entry.claim.state == ClaimState::Exited && spec.finishes(entry.claim.exit_code);
-        for (name, entries) in self.claims {
+        for (name, entries) in self.claims.iter().filter(|(name, _)| !self.is_retried(name)) {
             let finished = entries.iter().filter(has_finished).count();
-            if finished > 1 && array::instant(name).is_some() {
+            // A scheduled task that has an outcome may have been retried.
+            if finished > 1 && array::instant(name).is_some() && !self.work.outcomes.contains_key(name) {
                 plan.twice.push(name.clone());
             }
             // Once a task of a run has finished, stop any duplicates.

@@ -6,6 +6,7 @@ use crate::ledger::Document;
 use crate::model::namespace::cli_for;
 use crate::model::{Claim, Condition, Outcome};
 use crate::steward::last_run::last_result;
+use crate::steward::{array, retry};
 use crate::view::findings::of_service;
 use crate::view::{Finding, View, is_apart};
 
@@ -27,7 +28,11 @@ impl View<'_> {
         let spec = document.spec.services.get(service).filter(|spec| spec.schedule.is_some() && spec.replicas > 0)?;
         let slots = self.brain.index().slots(&document.app, service)?;
         let claim: &Claim = &last_result(spec, slots, self.brain.env.majority_now().wall)?.claim;
-        let is_repeat = |outcome: &Outcome| outcome.exit_code == Some(0) && outcome.ended_at > claim.ended_at;
+        // The retry of one scheduled task says nothing about the others.
+        let is_repeat = |outcome: &Outcome| {
+            let is_requested = array::instant(&outcome.slot).is_none();
+            is_requested && outcome.exit_code == Some(0) && outcome.ended_at > claim.ended_at
+        };
         if claim.exit_code == Some(0) || document.outcomes_of(service).any(is_repeat) {
             return None;
         }
@@ -56,8 +61,9 @@ impl View<'_> {
             return Some(failure("the last scheduled run of", &run.reason, &run.task));
         }
         let needed = failed_dependency(document, name);
-        let (revision, outcomes) = (revision_of(document, name, spec), || document.outcomes_of(name));
-        let run_of = |outcome: &Outcome| crate::steward::array::parts(&outcome.slot).0.map(String::from);
+        let revision = revision_of(document, name, spec);
+        let outcomes = || document.outcomes_of(name).filter(|outcome| !retry::is_retry(outcome));
+        let run_of = |outcome: &Outcome| array::parts(&outcome.slot).0.map(String::from);
         let latest = outcomes().filter(|outcome| is_apart(&outcome.slot)).max_by_key(|outcome| outcome.ended_at);
         let latest = latest.and_then(run_of);
         let counts = |outcome: &Outcome| match is_apart(&outcome.slot) {

@@ -80,6 +80,7 @@ mod restore_holds;
 mod restores;
 mod results;
 mod retirement;
+mod retry;
 mod rights;
 mod roles;
 mod round_trips;
@@ -149,6 +150,7 @@ use reach::Reach;
 pub use recoveries::RecoveryTurn;
 pub use restores::{RestorePlan, VolumeUser};
 pub use results::{Definition, ResultWatch};
+pub use retry::RetrySelection;
 pub use routes::{Availability, RouteBackend, RouteEntry};
 #[doc(hidden)]
 pub use screening::Screened;
@@ -203,7 +205,7 @@ impl View<'_> {
     pub(crate) fn is_finished(&self, document: &Document, service: &str, revision: u64, slot: &str) -> bool {
         let is_meant = |of: u64| of == revision || is_apart(slot);
         let outcome = document.outcome(service, slot);
-        if outcome.is_some_and(|outcome| is_meant(outcome.revision)) {
+        if outcome.is_some_and(|outcome| is_meant(outcome.revision) && !crate::steward::retry::is_retry(outcome)) {
             return true;
         }
         // A claim from before another revision's outcome does not count, even if it had the same revision as now.

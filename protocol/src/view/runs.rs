@@ -286,8 +286,9 @@ impl View<'_> {
         let mut records: Vec<_> = changes.filter_map(|(owner, key)| self.brain.state().record(owner, key)).collect();
         records.order_by_key(|record| record.stamp);
 
-        let mut decoded =
-            records.iter().filter_map(|record| Some((ClassifiedChange::decode(record.value.as_deref()?)?, record.stamp)));
+        let mut decoded = records
+            .iter()
+            .filter_map(|record| Some((ClassifiedChange::decode(record.value.as_deref()?)?, record.stamp)));
         decoded.find(|(change, _)| change.class.kind == ChangeKind::Deploy)
     }
 
@@ -330,7 +331,11 @@ fn scheduled_runs(job: &Job<'_>, wanted: &BTreeSet<&str>) -> Members {
     // Machines drop the claims of an old run one by one. The rest shows a result only if one of them is no success.
     members.retain(|run, slots| {
         let size = run.as_deref().and_then(|run| sizes.get(run)).copied().unwrap_or(0);
-        let is_telling = |slot: &str| wanted.contains(slot) || job.task(slot, false).state != JobState::Succeeded;
+        // The claims of failed tasks stay, so the outcome of a retry completes the picture.
+        let was_retried = |slot: &str| job.outcomes.is_some_and(|outcomes| outcomes.contains_key(slot));
+        let is_telling = |slot: &str| {
+            wanted.contains(slot) || was_retried(slot) || job.task(slot, false).state != JobState::Succeeded
+        };
         let is_due = || array::slots(run.as_deref(), size).any(|slot| wanted.contains(slot.as_str()));
         slots.len() >= size as usize || slots.iter().any(|(_, slot)| is_telling(slot)) || is_due()
     });

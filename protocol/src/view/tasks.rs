@@ -14,7 +14,7 @@ use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::{ClaimState, Mode, Outcome, ServiceSpec};
-use crate::steward::array;
+use crate::steward::{array, retry};
 use crate::view::{Reach, View};
 
 /// The number of finished tasks that are listed by default. System tasks count separately, so they displace no others.
@@ -195,7 +195,7 @@ impl View<'_> {
             }
 
             let outcome = document.outcome(name, slot).filter(|outcome| outcome.revision == revision || is_apart(slot));
-            if let Some(outcome) = outcome {
+            if let Some(outcome) = outcome.filter(|outcome| !retry::is_retry(outcome)) {
                 // An outcome gets a row of its own only if it has no ended claim, which is listed already.
                 if let Some(claim) = self.claim_of(app, name, outcome) {
                     listing.outcomes.insert(claim, outcome);

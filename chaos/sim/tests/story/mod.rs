@@ -66,6 +66,7 @@ mod resizes;
 mod restores;
 mod results;
 mod retirement;
+mod retries;
 mod roles;
 mod rollouts;
 mod routes;

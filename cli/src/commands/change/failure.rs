@@ -125,7 +125,9 @@ fn next_step(awaited: &Awaited<'_>, result: &ChangeResult, spec: Option<&AppSpec
     let is_job =
         |service: &&String| spec.and_then(|spec| spec.services.get(*service)).is_some_and(|one| one.is_batch());
     if let Some(job) = result.service.as_ref().filter(is_job) {
-        steps.push(format!("the job runs again when it changes, or after `rialto restart {}`", qualified(app, job)));
+        let job = qualified(app, job);
+        steps.push(format!("the job runs again when it changes, or after `rialto restart {job}`"));
+        steps.push(format!("`rialto job retry {job}` repeats only its failed tasks"));
     }
     match (&result.last_good, result.state) {
         (Some(good), ChangeState::RolledBack) => steps.push(format!(

@@ -8,6 +8,7 @@
 //! - `rollouts` controls rolling updates, `runs` starts one-off runs, and `stops` stops and starts services.
 //! - `revisions` compares the revisions of an app, and `schedules` lists its next runs.
 //! - `results` waits for the result of a change. `job_runs` reads, awaits and cancels the runs of jobs.
+//! - `retry` runs the failed tasks of a run again.
 //! - `events` streams an app's events, and `explain` reports why its tasks are pending.
 
 pub mod admission;
@@ -21,6 +22,7 @@ mod missing_images;
 mod overload;
 pub mod resolve;
 pub mod results;
+pub mod retry;
 pub mod revisions;
 pub mod rollouts;
 pub mod runs;

@@ -40,6 +40,13 @@ pub async fn run(
     let change = change_id(&change)?;
     for service in spec.services.values_mut() {
         service.replicas = service.replicas.max(1);
+
+        // Nobody sees a detached run fail, so it is kept longer for a retry.
+        if !following {
+            let mut options = service.options().clone();
+            options.detached = true;
+            service.set_options(options);
+        }
     }
     if spec.services.values().any(|service| service.container.base_service().is_some()) {
         spec = api.read(move |view| view.with_base_builds(spec)).await??;

@@ -269,6 +269,8 @@ fn app_routes() -> Section {
             "Start stopped services. Each gets the replicas that it had before, and its schedule or autoscaling resumes.",
         ),
         post("/v1/apps/{app}/restart", DEPLOYER, apps::restart).about("Restart tasks as a rollout."),
+        post("/v1/apps/{app}/retry", DEPLOYER, apps::retry::retry)
+            .about("Run the failed and cancelled tasks of a run again. The tasks that have succeeded stay finished."),
         get("/v1/apps/{app}/wait", VIEWER, apps::wait).about(
             "Wait until an app runs or has finished. A wait for `running` ends when the most recently deployed \
              revision runs and passes its health check, if it has one. The status is 422 if the condition can \

@@ -51,7 +51,8 @@ fn problem(service: &str, job: &TaskRow) -> Problem {
     };
     let message = format!("{app}.{service} cannot start, because the job {task} has failed: {end}");
     Problem::new(ErrorCode::Unplaceable, message).at(FAILED_DEPENDENCY).hint(format!(
-        "see `rialto logs {task}`; the job runs again when it changes, or after `rialto restart {app}.{}`",
+        "see `rialto logs {task}`; the job runs again when it changes, or after `rialto restart {app}.{0}`; \
+         `rialto job retry {app}.{0}` repeats only its failed tasks",
         job.service
     ))
 }

@@ -224,6 +224,14 @@ pub enum ResultBug {
     NeverJudge,
 }
 
+/// A bug that repeats finished work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RetryBug {
+    /// A deploy that changes only a job's limits gives it a new revision.
+    ReviseForLimits,
+}
+
 /// A bug in the keeper of a floating address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -274,19 +274,22 @@ impl Document {
 
     /// Makes an edit and returns the bytes of the change. Returns `None` if the edit changes nothing.
     pub fn edit(&mut self, editor: EditorId, edit: &Edit) -> Option<Vec<u8>> {
-        self.edit_with_orders(editor, edit, &[])
+        self.edit_with_orders(editor, edit, &[], None)
     }
 
-    /// Like [`Document::edit`]. The same change gives each of these services a command for its new rollout.
+    /// Like [`Document::edit`]. The same change gives each of these services a command for its new rollout, and
+    /// makes the edit `note`, which must leave the services alone.
     #[doc(hidden)]
     pub fn edit_with_orders(
         &mut self,
         editor: EditorId,
         edit: &Edit,
         orders: &[(String, RolloutRequest)],
+        note: Option<&Edit>,
     ) -> Option<Vec<u8>> {
         self.expand();
         if orders.is_empty()
+            && note.is_none()
             && let Some(bytes) = self.edit_directly(editor, edit)
         {
             return Some(bytes);
@@ -318,6 +321,9 @@ impl Document {
             }
             for (service, order) in orders {
                 result = result.and_then(|()| edit::give_order(transaction, service, order));
+            }
+            if let Some(note) = note {
+                result = result.and_then(|()| write(transaction, note));
             }
             result.and_then(|()| task_sizes::forget(transaction, edit, &this.spec))
         })

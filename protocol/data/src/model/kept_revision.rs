@@ -60,9 +60,8 @@ impl ServiceSpec {
     /// Gives this spec the revision of `earlier`, from which it [differs only in its limits](Self::changes_only_limits).
     #[doc(hidden)]
     pub fn keep_revision_of(&mut self, earlier: &ServiceSpec) {
-        let revision = earlier.revision();
-        let is_needed = revision != self.computed_revision();
-        self.metadata.options.kept_revision = is_needed.then(|| format!("{revision:016x}-{:016x}", self.work_hash()));
+        // The first limits get a note too, because a merge may combine them with those of a concurrent change.
+        self.metadata.options.kept_revision = Some(format!("{:016x}-{:016x}", earlier.revision(), self.work_hash()));
     }
 }
 
@@ -114,10 +113,6 @@ mod tests {
         same_file.batch.deadline_ms = Some(2);
         same_file.inherit_revision(Some(&second));
         assert_eq!(same_file, second);
-
-        let mut first_file = job();
-        first_file.keep_revision_of(&second);
-        assert_eq!(first_file, job(), "the first limits need no note");
     }
 
     #[test]

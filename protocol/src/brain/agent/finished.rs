@@ -124,7 +124,8 @@ impl Agent {
     }
 }
 
-/// Whether the claim's task decides the result of a schedule's latest run. `deciding` caches that task's slot by service.
+/// Whether the claim's task decides the result of a schedule's latest run, or is another task of that run that a retry
+/// must find. `deciding` caches the deciding task's slot by service.
 fn shows_last_run(env: &Env, claim: &Claim, deciding: &mut BTreeMap<(AppId, String), Option<String>>) -> bool {
     let TaskId { app, service, slot } = &claim.task;
     let find = || {
@@ -132,8 +133,14 @@ fn shows_last_run(env: &Env, claim: &Claim, deciding: &mut BTreeMap<(AppId, Stri
         let (spec, slots) = (spec.filter(|spec| spec.schedule.is_some())?, env.state.index().slots(app, service)?);
         Some(last_result(spec, slots, env.majority_now().wall)?.claim.task.slot.clone())
     };
-    array::instant(slot).is_some()
-        && deciding.entry((app.clone(), service.clone())).or_insert_with(find).as_ref() == Some(slot)
+    let Some(instant) = array::instant(slot) else { return false };
+    let Some(decider) = deciding.entry((app.clone(), service.clone())).or_insert_with(find) else { return false };
+
+    let has_succeeded = || {
+        let mut entries = env.state.index().slots(app, service).and_then(|slots| slots.get(slot)).into_iter().flatten();
+        entries.any(|entry| entry.claim.state == ClaimState::Exited && entry.claim.exit_code == Some(0))
+    };
+    *decider == *slot || array::instant(decider) == Some(instant) && !has_succeeded()
 }
 
 /// Whether the claim can be dropped without losing an outcome.

@@ -58,6 +58,7 @@ pub(super) struct Context {
     pub(super) hold_bug: Option<crate::base::injected_bug::HoldBug>,
     pub(super) outage_bug: Option<crate::base::injected_bug::OutageBug>,
     pub(super) result_bug: Option<crate::base::injected_bug::ResultBug>,
+    pub(super) retry_bug: Option<crate::base::injected_bug::RetryBug>,
     pub(super) summary_bug: Option<crate::base::injected_bug::SummaryBug>,
     pub(super) resize_bug: Option<crate::base::injected_bug::ResizeBug>,
     /// The user whose request is being handled.
@@ -89,6 +90,7 @@ impl Context {
             hold_bug: None,
             outage_bug: None,
             result_bug: None,
+            retry_bug: None,
             summary_bug: None,
             resize_bug: None,
             config,

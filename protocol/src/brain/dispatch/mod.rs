@@ -96,6 +96,7 @@ impl Brain {
             Trigger::InjectOutageBug(bug) => env.cx.outage_bug = Some(bug),
             Trigger::InjectResizeBug(bug) => env.cx.resize_bug = Some(bug),
             Trigger::InjectResultBug(bug) => env.cx.result_bug = Some(bug),
+            Trigger::InjectRetryBug(bug) => env.cx.retry_bug = Some(bug),
             Trigger::InjectSleepBug(bug) => env.cx.sleep_bug = Some(bug),
             Trigger::InjectSpareBug(bug) => self.agent.inject_spare_bug(bug),
             Trigger::InjectSummaryBug(bug) => env.cx.summary_bug = Some(bug),

@@ -4,11 +4,13 @@
 //! - `incarnation`: keeps a removed namespace's history from a later namespace of the same name.
 //! - `releases`: finds the versions that a service has had, and the last good one.
 //! - `results`: adds to a change what it asks for, and records results.
+//! - `retries`: adds to a change the tasks that it runs again.
 //! - `stops`: tells a stop from other changes of a replica count, and finds the count that a start restores.
 
 mod incarnation;
 mod releases;
 mod results;
+mod retries;
 mod secret_versions;
 mod stops;
 
@@ -31,6 +33,7 @@ pub(crate) use incarnation::is_inherited;
 pub(super) use releases::Releases;
 pub(super) use results::write_note;
 pub(crate) use results::{changed_targets, present_target, result_kind};
+pub(super) use retries::{Retries, retry_edit};
 pub(crate) use secret_versions::changed_secrets;
 pub(super) use secret_versions::with_changed_secrets;
 pub(super) use stops::stopped_services;
@@ -47,6 +50,8 @@ pub(super) enum Purpose<'a> {
     Stop,
     /// The edit changes only replica counts, even if it holds a whole spec.
     Start,
+    /// A retry of these tasks. If the edit holds a spec, they join its change.
+    Retry(&'a Retries),
 }
 
 /// Edits a document and writes the change as a record. Returns `false` if the edit changes nothing.
@@ -102,14 +107,12 @@ fn write_edit(
     let (before, revisions) = document.map(|one| (one.spec.clone(), one.revisions.clone())).unwrap_or_default();
     let size = |env: &Env| env.state.documents().get(app).map_or(0, |document| document.size());
     let size_before = size(env);
-    let bytes = match edit {
-        Edit::Again(spec) => {
-            let orders = releases::rollback_orders(env, app, spec);
-            env.state.edit_with_orders(app, hand, edit, &orders)
-        }
-        _ => env.state.edit_document(app, hand, edit),
+    let orders = match edit {
+        Edit::Again(spec) => releases::rollback_orders(env, app, spec),
+        _ => Vec::new(),
     };
-    let Some(bytes) = bytes else { return false };
+    let note = retries::note_for(env, app, edit, purpose);
+    let Some(bytes) = env.state.edit_with_orders(app, hand, edit, &orders, note.as_ref()) else { return false };
     // The record is charged when it is written. Every peer also holds what compression has removed from it.
     let removed = size(env).saturating_sub(size_before + bytes.len());
     env.cx.charge_payer(removed);
@@ -139,12 +142,14 @@ fn write_edit(
         Edit::Order { service, order } => format!("{} the rollout of {service}", order.word.name()),
         Edit::Back { service, .. } => format!("roll {service} back"),
     };
+    let summary = if let Purpose::Retry(retried) = purpose { retries::summary(retried) } else { summary };
     if matches!(edit, Edit::Spec(_) | Edit::Again(_) | Edit::Back { .. }) {
         note_left_data(env, app, &before);
     }
     let value = ChangeValue { app: app.clone(), bytes, author: user.unwrap_or(STEWARD).into(), summary };
     let kind = match edit {
         _ if purpose == Purpose::Start => ChangeKind::Scale,
+        Edit::Outcomes { .. } if matches!(purpose, Purpose::Retry(_)) => ChangeKind::Dispatch,
         Edit::Spec(_) if releases::is_only_restart(env, app, &before) => ChangeKind::Restart,
         _ => edit.kind(),
     };

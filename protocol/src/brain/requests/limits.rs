@@ -1,6 +1,7 @@
 //! Decides which services of a deploy keep their revision, because they are jobs and only their limits change.
 
 use crate::base::ids::AppId;
+use crate::base::injected_bug::RetryBug;
 use crate::brain::env::Env;
 use crate::ledger::Document;
 use crate::model::AppSpec;
@@ -23,7 +24,7 @@ pub(super) fn with_kept_revisions(env: &Env, app: &AppId, mut spec: AppSpec, war
 
         // A running task keeps its limits. One that may never end would then never get the new ones.
         let is_presumed = spec.is_presumed_job(name) && document.spec.is_presumed_job(name);
-        if is_presumed && only_runs(env, document, name) {
+        if is_presumed && only_runs(env, document, name) || env.cx.retry_bug == Some(RetryBug::ReviseForLimits) {
             continue;
         }
 
@@ -44,6 +45,6 @@ fn only_runs(env: &Env, document: &Document, name: &str) -> bool {
     };
 
     let has_succeeded =
-        document.outcomes_of(name).any(|outcome| Some(outcome.revision) == revision && outcome.exit_code == Some(0));
+        document.outcomes_of(name).any(|outcome| Some(outcome.revision) == revision && outcome.has_succeeded());
     !has_succeeded && claims().any(|claim| !claim.state.has_ended())
 }

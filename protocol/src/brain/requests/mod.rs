@@ -10,6 +10,7 @@
 //! - `isolation`: keeps the change records of namespaces apart, and each namespace within its share of the writes.
 //! - `limits`: lets a job keep its revision when only its limits change.
 //! - `replicas`: checks that replicas have their stable addresses.
+//! - `retry`: runs ended tasks of a job again.
 //! - `services`: stops, starts and deploys some services of an app.
 //! - `shipped`: refuses a spec whose shipped content no machine has.
 
@@ -19,6 +20,7 @@ mod images;
 mod isolation;
 mod limits;
 mod replicas;
+mod retry;
 mod rollout;
 mod services;
 mod shipped;

@@ -21,12 +21,13 @@ impl Requests {
         app: &str,
         action: ServiceAction,
     ) {
-        let looks_back = matches!(action, ServiceAction::Start { .. });
+        let looks_back = matches!(action, ServiceAction::Start { .. } | ServiceAction::Retry(_));
         let result = take_write_share(env, &origin.by.namespace, Some(app), looks_back).and_then(|()| {
             env.cx.set_user(Some(origin.by.user.clone()));
             env.cx.set_payer(Some(origin.by.namespace.clone()));
             let result = match action {
                 ServiceAction::Stop { service } => self.scale(env, origin, app, service, 0, Purpose::Stop),
+                ServiceAction::Retry(retry) => self.retry(env, origin, app, &retry),
                 ServiceAction::Start { service } => self.start(env, origin, app, service.as_deref()),
                 ServiceAction::Deploy { spec, services } => self.deploy_some(env, origin, app, spec, &services),
             };
@@ -112,7 +113,7 @@ impl Requests {
 }
 
 /// Refuses a spec that exceeds the limits only together with the services that stay.
-fn check_size(spec: &AppSpec) -> Result<(), RequestError> {
+pub(super) fn check_size(spec: &AppSpec) -> Result<(), RequestError> {
     let tasks: u64 = spec.services.values().map(|service| u64::from(service.most_replicas())).sum();
     if tasks <= u64::from(REPLICAS_MAX) && spec.services.len() <= SERVICES_MAX {
         return Ok(());

@@ -88,8 +88,9 @@ impl State {
         editor: EditorId,
         edit: &Edit,
         orders: &[(String, crate::model::RolloutRequest)],
+        note: Option<&Edit>,
     ) -> Option<Vec<u8>> {
-        self.modify(app, |document| document.edit_with_orders(editor, edit, orders))
+        self.modify(app, |document| document.edit_with_orders(editor, edit, orders, note))
     }
 
     /// See [`Document::resize_tasks`].

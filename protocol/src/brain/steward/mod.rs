@@ -213,6 +213,8 @@ struct StewardedApp {
     ended_at: Option<u64>,
     /// The monotonic time at which a single run was first seen finished, in ms.
     finished_ms: Option<u64>,
+    /// Whether that run is kept longer, for a retry.
+    awaits_retry: bool,
     /// Set while the outcome of a single run is not recorded, because the run is about to be evicted.
     postponed: Option<runs::Postponed>,
     /// Set while the app has changes without a result.

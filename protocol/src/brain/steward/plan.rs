@@ -19,7 +19,7 @@ use crate::model::{AppSpec, Claim, Condition, Mode, Outcome, Pace, ServiceSpec};
 use crate::steward::overlap::RequestedRuns;
 use crate::steward::readiness::Readiness;
 use crate::steward::reconcile::{ClusterState, Plan, Work, reconcile, reconcile_with};
-use crate::steward::{array, cron, graph, rollout};
+use crate::steward::{array, cron, graph, retry, rollout};
 
 static NO_OUTCOMES: BTreeMap<String, Outcome> = BTreeMap::new();
 
@@ -286,6 +286,12 @@ pub(crate) fn shown_slots(
     let runs = document.runs.get(name);
     slots.extend(runs.into_iter().flatten().flat_map(|(run, request)| array::slots(Some(run), request.size)));
 
+    // The schedule's cursor may have passed the run of a retried task.
+    let retried = document.outcomes_of(name).filter(|outcome| retry::is_retry(outcome));
+    let retried: BTreeSet<&String> =
+        retried.map(|outcome| &outcome.slot).filter(|slot| array::instant(slot).is_some()).collect();
+    slots.extend(retried.iter().map(|slot| String::clone(slot)));
+
     let Some(schedule) = &service.schedule else { return slots };
     let cursor = env.state.cursor(document, name);
     let claims = env.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
@@ -303,7 +309,7 @@ pub(crate) fn shown_slots(
         let run_slots = due.slots(*instant, service);
         let is_late = instant.saturating_add(margin_ms) <= now.wall;
         if is_late || run_slots.iter().any(|slot| claims.contains_key(slot)) {
-            slots.extend(run_slots);
+            slots.extend(run_slots.into_iter().filter(|slot| !retried.contains(slot)));
         }
     }
     slots

@@ -265,6 +265,12 @@ impl Steward {
             Some(document) if !env.state.is_confined(app) => stewarded.run_ended_at(document),
             _ => None,
         };
+        if stewarded.ended_at.is_some() {
+            stewarded.awaits_retry = env.state.documents().get(app).is_some_and(|run| super::runs::awaits_retry(run));
+        } else {
+            // The age of a run that is retried counts from its new end.
+            stewarded.finished_ms = None;
+        }
 
         stewarded.answers.retain(|name, _| stewarded.waiting.contains_key(name));
         stewarded.preparations.retain(|name, _| spec.services.contains_key(name));

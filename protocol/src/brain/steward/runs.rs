@@ -14,7 +14,7 @@ use crate::brain::retention::Retention;
 use crate::ledger::Document;
 use crate::model::pool::sort_for_eviction;
 use crate::model::{AppSpec, Mode, Outcome};
-use crate::steward::array;
+use crate::steward::{array, retry};
 
 /// A single run is removed this long after it has finished, in ms.
 const SINGLE_RUN_MS: u64 = 3_600_000;
@@ -22,6 +22,10 @@ const SINGLE_RUN_MS: u64 = 3_600_000;
 const BUSY_SINGLE_RUN_MS: u64 = 900_000;
 /// Maximum number of finished single runs kept.
 const SINGLE_RUNS_MAX: usize = 1_000;
+/// A detached run that has not succeeded is kept this long for a retry, in ms.
+const RETRYABLE_MS: u64 = 7 * 86_400_000;
+/// The maximum number of such runs that are kept longer. They count towards [`SINGLE_RUNS_MAX`].
+const RETRYABLE_MAX: usize = 200;
 /// How long runs may exceed that number, so that they are removed in batches, in ms.
 const GATHER_MS: u64 = 250;
 /// The outcomes of single runs are recorded together, at most this often, in ms. Nobody waits for them.
@@ -96,10 +100,22 @@ fn ended_at(document: &Document) -> Option<u64> {
         return None;
     }
     document.spec.services.iter().try_fold(0, |latest, (name, service)| {
-        let has_ended = document.outcomes_of(name).count() >= service.replicas.max(1) as usize;
+        let results = document.outcomes_of(name).filter(|outcome| !retry::is_retry(outcome));
+        let has_ended = results.count() >= service.replicas.max(1) as usize;
         has_ended.then(|| document.outcomes_of(name).filter_map(|outcome| outcome.ended_at).fold(latest, u64::max))
     })
 }
+
+/// Whether a finished single run has tasks to retry, and nobody has followed it to its end.
+pub(super) fn awaits_retry(document: &Document) -> bool {
+    document.spec.services.iter().any(|(name, service)| {
+        let is_unattended = service.options().detached || service.replicas > 1;
+        is_unattended && document.outcomes_of(name).any(|outcome| !outcome.has_succeeded())
+    })
+}
+
+/// A finished run: when it ended, whether it is too old, and its state.
+type Finished<'a> = (u64, &'a AppId, bool, &'a StewardedApp);
 
 impl StewardedApp {
     /// Like [`ended_at`], and also for a run whose outcome is postponed.
@@ -161,14 +177,26 @@ impl Steward {
         // Use this peer's own clock for the age, because the machine's may be wrong.
         let kept_ms = if env.confines_runs() { BUSY_SINGLE_RUN_MS } else { SINGLE_RUN_MS };
         let (now, kept_ms) = (env.cx.now().ms, kept_ms.min(env.cx.config().forget_after_ms));
-        let mut finished: Vec<(u64, &AppId, bool, &StewardedApp)> = Vec::new();
+        let retryable_ms = RETRYABLE_MS.min(env.cx.config().forget_after_ms);
+        let mut finished: Vec<Finished<'_>> = Vec::new();
+        let mut retryable: Vec<Finished<'_>> = Vec::new();
         for (app, stewarded) in &mut self.stewarded {
             let Some(last) = stewarded.ended_at else { continue };
-            let is_old = now.saturating_sub(*stewarded.finished_ms.get_or_insert(now)) > kept_ms;
-            finished.push((last, app, is_old, stewarded));
+            let age_ms = now.saturating_sub(*stewarded.finished_ms.get_or_insert(now));
+            let runs = if stewarded.awaits_retry && age_ms <= retryable_ms { &mut retryable } else { &mut finished };
+            runs.push((last, app, age_ms > kept_ms, stewarded));
         }
+
+        // A flood of failures gets no more room than other runs, and displaces its own namespace's first.
+        if retryable.len() > RETRYABLE_MAX {
+            retryable.sort_unstable_by_key(|(last, app, ..)| (*last, *app));
+            sort_for_eviction(&mut retryable, |(_, app, ..)| &app.namespace);
+            let excess = retryable.len() - RETRYABLE_MAX;
+            finished.extend(retryable.drain(..excess));
+        }
+
         finished.sort_unstable_by_key(|(last, app, ..)| (*last, *app));
-        let surplus = finished.len().saturating_sub(SINGLE_RUNS_MAX);
+        let surplus = finished.len().saturating_sub(SINGLE_RUNS_MAX - retryable.len());
         if surplus > 0 && !env.state.index().namespaces.is_single() {
             sort_for_eviction(&mut finished, |(_, app, ..)| &app.namespace);
         }
@@ -178,7 +206,7 @@ impl Steward {
             stewarded.run_ended_at(env.state.documents().get(app)?).map(|_| AppId::clone(app))
         };
         let due: Vec<AppId> = due.filter_map(|(_, run)| if_ended(run)).collect();
-        (self.runs.count, self.runs.due_ms) = (finished.len() - due.len(), None);
+        (self.runs.count, self.runs.due_ms) = (finished.len() + retryable.len() - due.len(), None);
         retention.remove_runs(env, &due, surplus > 0);
     }
 }

@@ -44,6 +44,7 @@ const EXPECTED: &str = "
     GET    /v1/apps/{app}/restore             deployer
     POST   /v1/apps/{app}/restore/cancel      deployer
     GET    /v1/apps/{app}/result              viewer
+    POST   /v1/apps/{app}/retry               deployer
     POST   /v1/apps/{app}/rollback            deployer
     GET    /v1/apps/{app}/rollout             viewer
     POST   /v1/apps/{app}/rollout             deployer

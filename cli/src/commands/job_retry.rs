@@ -1,0 +1,135 @@
+//! `rialto job retry`, and the restart of a job's task that has ended.
+
+use std::time::Duration;
+
+use rialto_client::{Client, new_change};
+use rialto_protocol::api::{JobRun, JobState, Retried, RetryBody, listed};
+use tokio::time::sleep;
+
+use super::deadline::{Deadline, follow_within};
+use super::wait;
+use crate::args::Retry;
+use crate::exit::{Exit, Failure, needing_upgrade};
+use crate::name::Name;
+use crate::output::{Output, one_line, report};
+
+/// The first and the longest interval between two looks at a run.
+const POLL_MIN: Duration = Duration::from_millis(250);
+const POLL_MAX: Duration = Duration::from_secs(2);
+/// A task that cannot run usually exits within this time.
+const START_TIME: Duration = Duration::from_secs(1);
+
+pub async fn retry(client: &Client, out: Output, retry: Retry) -> Result<Exit, Failure> {
+    let name = Name::of(&retry.name);
+    let mut body = RetryBody::default();
+    body.memory_bytes = retry.memory;
+    body.deadline_ms = retry.deadline.map(|deadline| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
+
+    let listing = format!("rialto ps {}", name.without_slot().whole);
+    follow_within(retry.timeout, &listing, async {
+        let retried = submit(client, name, body).await?;
+        if retried.tasks.is_empty() {
+            report(format!("{} has no failed task to start again", name.whole));
+        } else {
+            report(format!("retrying {}", listed(retried.tasks.iter().cloned())));
+        }
+        out.data(&retried, String::new)?;
+        if retry.detach {
+            return Ok(Exit::Done);
+        }
+
+        let runs = wait_until(client, name, &retried, |run| run.state.has_ended() || run.blocked).await?;
+        require_success(name, &runs).map(|()| Exit::Done)
+    })
+    .await
+}
+
+/// Whether a name means a task of a job that has ended. An older peer cannot tell.
+pub async fn has_ended(client: &Client, task: Name<'_>) -> bool {
+    let Ok(answer) = client.runs(task.whole, false).await else { return false };
+    let mut tasks = answer.data.runs.iter().flat_map(|run| &run.tasks);
+    tasks.any(|found| found.task == task.whole && found.state.has_ended())
+}
+
+/// Runs a task that has ended again. Like any restart, it waits only until the task runs.
+pub async fn restart(
+    client: &Client,
+    out: Output,
+    task: Name<'_>,
+    detach: bool,
+    deadline: &Deadline,
+) -> Result<(), Failure> {
+    let mut body = RetryBody::default();
+    body.with_succeeded = true;
+    let retried = submit(client, task, body).await?;
+    report(format!("restarting {}", task.whole));
+
+    if !detach {
+        let has_started = |run: &JobRun| run.state.has_ended() || run.blocked || run.started_at_ms.is_some();
+        let started = async {
+            let mut runs = wait_until(client, task, &retried, has_started).await?;
+            if runs.iter().any(|run| !run.state.has_ended()) {
+                sleep(START_TIME).await;
+                runs = wait_until(client, task, &retried, has_started).await?;
+            }
+            runs.retain(|run| run.state.has_ended() || run.blocked);
+            require_success(task, &runs)
+        };
+        follow_within(Some(deadline.left()), &format!("rialto ps {}", task.whole), started).await?;
+    }
+
+    // The restart of a running task prints its row too.
+    let row = client.task(task.whole, None).await?.data;
+    out.data(&row, String::new)
+}
+
+async fn submit(client: &Client, name: Name<'_>, mut body: RetryBody) -> Result<Retried, Failure> {
+    body.change = new_change().hex();
+    body.name = name.whole.split_once('.').map(|(_, rest)| rest.to_string());
+
+    match client.retry_run(name.app, &body).await {
+        Ok(answer) => Ok(answer.data),
+        Err(error) => Err(needing_upgrade(error, "this peer's version cannot retry tasks", "upgrade the cluster")),
+    }
+}
+
+/// Returns the runs of a retry once each has reached a state.
+async fn wait_until(
+    client: &Client,
+    name: Name<'_>,
+    retried: &Retried,
+    is_reached: impl Fn(&JobRun) -> bool,
+) -> Result<Vec<JobRun>, Failure> {
+    let mut pause = POLL_MIN;
+    loop {
+        // A later run of the job must not stand in for the retried one.
+        let mut runs = wait::retry(async || client.runs(name.whole, true).await).await?.data.runs;
+        runs.retain(|run| retried.runs.contains(&run.id));
+        if runs.is_empty() || retried.runs.iter().any(|id| runs.iter().all(|run| run.id != *id)) {
+            let message = format!("{} was changed or removed before it had a result", name.whole);
+            return Err(Failure::new(Exit::Failed, message).hint(format!("see `rialto history {}`", name.app)));
+        }
+        if runs.iter().all(&is_reached) {
+            return Ok(runs);
+        }
+
+        sleep(pause).await;
+        pause = POLL_MAX.min(pause * 2);
+    }
+}
+
+/// Reports the result of each run, and fails unless all have succeeded.
+fn require_success(name: Name<'_>, runs: &[JobRun]) -> Result<(), Failure> {
+    for run in runs {
+        report(one_line(&format!("{}: {}", run.name, run.counts)));
+    }
+
+    // A run that waits for a failed one has no cause of its own.
+    let unsuccessful = runs.iter().filter(|run| run.state != JobState::Succeeded);
+    let Some(run) = unsuccessful.min_by_key(|run| run.blocked) else { return Ok(()) };
+    let cause = run.reason.as_deref().unwrap_or(run.state.name());
+    let failure = Failure::new(Exit::Failed, one_line(&format!("{} has not succeeded: {cause}", run.name)));
+
+    let failed = run.tasks.iter().find(|task| task.state == JobState::Failed);
+    Err(failure.hint(format!("see `rialto logs {}`", failed.map_or(name.app, |task| task.task.as_str()))))
+}
