@@ -14,12 +14,13 @@ const VERBS: [&str; 12] =
     ["create", "ls", "inspect", "status", "update", "rm", "enable", "disable", "pause", "resume", "cancel", "run"];
 
 /// Actions that no verb above describes. Before you add one, check that it is not a synonym.
-const OWN_ACTIONS: [(&str, &str); 15] = [
+const OWN_ACTIONS: [(&str, &str); 16] = [
     ("app", "restore drill"),
     ("audit", "retention"),
     ("backups", "export rotate-password"),
     ("context", "login use connect-string root"),
     ("image", "pull import save gc"),
+    ("job", "retry"),
     ("locks", "break voters force-new-group"),
     // `add` installs Rialto on a machine that exists.
     ("machine", "add drain undrain confirm declare-off unfreeze tolerance"),
@@ -112,7 +113,9 @@ fn faults(root: &Command) -> Vec<String> {
             require(flag.get_visible_aliases().is_none_or(|all| all.is_empty()), "the help shows one spelling");
             for (regular, synonyms) in FLAGS {
                 // The released `app restore --detach` returns only with the data restored, and programs rely on that.
-                let is_other_meaning = (path.as_str(), long) == ("app restore", "background");
+                // A job's `--deadline` is the key of its app file, which limits its tasks and not the command's wait.
+                let is_other_meaning =
+                    matches!((path.as_str(), long), ("app restore", "background") | ("job retry", "deadline"));
                 require(
                     is_other_meaning || !synonyms.split(' ').any(|synonym| synonym == long),
                     &format!("use --{regular}"),
