@@ -68,6 +68,7 @@ mod resizes;
 mod restores;
 mod results;
 mod retirement;
+mod retries;
 mod roles;
 mod rollouts;
 mod routes;
