@@ -224,12 +224,16 @@ impl<'a> Pipeline<'a> {
             let is_owed = tally.is_some_and(|tally| tally.is_owed);
             let awaits = |wanted: fn(Stage) -> bool| step.awaited.iter().any(|index| wanted(stages[*index]));
 
+            // A step that is retried together with an earlier one waits for it again.
+            let is_unfinished = |stage: Stage| stage.is_open() || matches!(stage, Stage::Broken | Stage::Blocked);
+            let waits_again = is_owed && awaits(is_unfinished);
+
             let stage = match tally {
                 Some(tally) if tally.counts.running > 0 => Stage::Active,
                 Some(tally) if tally.counts.succeeded == tally.counts.total() => Stage::Succeeded,
                 Some(tally) if tally.counts.queued == 0 => Stage::Broken,
                 Some(tally) if tally.has_claims && is_over && !is_owed => Stage::Dropped,
-                Some(tally) if tally.has_claims => Stage::Active,
+                Some(tally) if tally.has_claims && !waits_again => Stage::Active,
                 None if is_first && self.tallies(run).any(|later| later.has_claims) => Stage::Forgotten,
                 None if at < self.past(step.joined_at) => Stage::Absent,
                 _ if awaits(|stage| matches!(stage, Stage::Broken | Stage::Blocked)) => Stage::Blocked,

@@ -46,7 +46,10 @@ impl View<'_> {
                 continue;
             }
 
-            let siblings = self.runs_of(document, &run.service, spec);
+            let siblings = match spec.first_step() {
+                Some(_) => self.runs_of(document, &run.service, spec),
+                None => self.whole_runs_of(document, &run.service, spec),
+            };
             let whole = siblings.iter().find(|other| other.id == run.id).unwrap_or(run);
             if let Some(refusal) = refusal(spec, whole, &siblings, tasks.len()) {
                 return Err(RequestError::Invalid(format!("cannot retry {}: {refusal}", run.name)));

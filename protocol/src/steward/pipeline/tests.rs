@@ -158,6 +158,20 @@ fn a_retry_releases_the_later_steps_until_the_next_time_is_settled() {
 }
 
 #[test]
+fn steps_that_are_retried_together_keep_their_order() {
+    let mut scene = Scene::new(Overlap::Allow);
+    let run = slot_of(FIRST);
+    for step in ["a", "b"] {
+        scene.run(step, &run, &[Some(0)]);
+        scene.record(step, &run, reopen::WITHDRAWN, None, None);
+    }
+    assert!(scene.pipeline().turn("b").unwrap().barred.contains(&run));
+
+    scene.run("a", &run, &[Some(0)]);
+    assert!(scene.pipeline().turn("b").unwrap().barred.is_empty());
+}
+
+#[test]
 fn the_overlap_policy_covers_all_steps() {
     for (overlap, run, replaced, started) in [
         (Overlap::Allow, vec![FIRST, SECOND], vec![], "bc"),
