@@ -10,6 +10,7 @@ mod lock_values;
 mod locks;
 mod log_search;
 mod results;
+mod retry;
 mod rights;
 mod routes;
 mod runs;

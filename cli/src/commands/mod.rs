@@ -40,6 +40,7 @@ mod invite;
 mod job;
 mod job_cancel;
 mod job_result;
+mod job_retry;
 mod lock;
 mod lock_program;
 mod lock_session;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::cron::{Due, LATE_MS};
 use super::reconcile::{Plan, Wait};
-use super::{array, reopen, slot};
+use super::{array, reopen, retry, slot};
 use crate::base::ids::PeerId;
 use crate::base::order::OrderBy;
 use crate::base::time::Now;
@@ -40,6 +40,17 @@ pub(crate) struct RequestedRuns<'a> {
     pub(super) cancelled: BTreeMap<&'a str, u64>,
 }
 
+/// The requested runs of a pipeline, as far as one step cannot see them. Each has its time and its name.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PipelineRequests {
+    /// The runs that have passed the first step and have not ended.
+    pub in_later_steps: Vec<(u64, String)>,
+    /// The latest run. A scheduled one has an empty name.
+    pub latest: Option<(u64, String)>,
+    /// When the last task of a finished run ended, in ms since the Unix epoch.
+    pub ended: u64,
+}
+
 impl<'a> RequestedRuns<'a> {
     /// `now.wall` must be the time according to the majority of machines.
     pub(crate) fn new<'o>(
@@ -68,8 +79,22 @@ impl<'a> RequestedRuns<'a> {
             found.latest = found.latest.max(Some((at, name.as_str())));
             found.open.extend((!open.slots.is_empty()).then_some(open));
         }
+        // A run with a retried task is active again.
+        if applies && claims.keys().any(|slot| outcome(slot).is_some_and(retry::is_retry)) {
+            found.ended = u64::MAX;
+        }
         found.open.order_by_key(|run| (run.at, run.name));
         found
+    }
+
+    /// Adds what happens in the other steps of a pipeline.
+    pub(super) fn within(mut self, pipeline: &'a PipelineRequests) -> Self {
+        for (at, name) in &pipeline.in_later_steps {
+            self.open.push(OpenRun { at: *at, name, slots: Vec::new(), has_begun: true });
+        }
+        self.latest = self.latest.max(pipeline.latest.as_ref().map(|(at, name)| (*at, name.as_str())));
+        self.ended = self.ended.max(pipeline.ended);
+        self
     }
 
     /// Adds the cancellations among a service's outcomes. Scheduled runs have no other outcomes.
@@ -118,6 +143,7 @@ impl<'a> RequestedRuns<'a> {
         if schedule.overlap == Overlap::Forbid {
             let has_begun = |run: &&OpenRun<'_>| run.has_begun || run.slots.iter().any(|slot| given.contains(slot));
             let is_busy = !due.run.is_empty()
+                || self.ended == u64::MAX
                 || scheduled().any(|(_, slot)| is_active(slot))
                 || self.open.iter().any(|run| has_begun(&run));
             let waiting = self.open.iter().filter(|run| !has_begun(run)).skip(usize::from(!is_busy));

@@ -20,7 +20,7 @@ const OWN_ACTIONS: [(&str, &str); 16] = [
     ("backups", "export rotate-password"),
     ("context", "login use connect-string root"),
     ("image", "pull import save gc"),
-    ("job", "fetch discard"),
+    ("job", "retry fetch discard"),
     ("locks", "break voters force-new-group"),
     // `add` installs Rialto on a machine that exists.
     ("machine", "add drain undrain confirm declare-off unfreeze tolerance"),
@@ -113,9 +113,11 @@ fn faults(root: &Command) -> Vec<String> {
             require(flag.get_visible_aliases().is_none_or(|all| all.is_empty()), "the help shows one spelling");
             for (regular, synonyms) in FLAGS {
                 // The released `app restore --detach` returns only with the data restored, and programs rely on that.
-                // `run --deadline` is the app file's limit on a task's run time, and `--timeout` limits the command.
-                let is_other_meaning =
-                    [("app restore", "background"), ("run", "deadline")].contains(&(path.as_str(), long));
+                // A job's `--deadline` is the key of its app file, which limits its tasks and not the command's wait.
+                let is_other_meaning = matches!(
+                    (path.as_str(), long),
+                    ("app restore", "background") | ("run" | "job retry", "deadline")
+                );
                 require(
                     is_other_meaning || !synonyms.split(' ').any(|synonym| synonym == long),
                     &format!("use --{regular}"),

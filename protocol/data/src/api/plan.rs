@@ -7,7 +7,9 @@ mod autoscale;
 mod host_paths;
 mod later_restarts;
 mod left_data;
+mod limits;
 mod networks;
+mod pipelines;
 mod port_variable;
 mod projects;
 mod secrets;
@@ -109,6 +111,7 @@ impl Plan {
 /// Compares an app's current spec with a new one. Values that the peer adds at deploy time, such as addresses and
 /// digests, do not count as changes.
 pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
+    let then = &then.clone().with_pipelines();
     let nothing = BTreeMap::new();
     let before = now.map_or(&nothing, |spec| &spec.services);
     let names: BTreeSet<&String> = before.keys().chain(then.services.keys()).collect();
@@ -127,10 +130,12 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
         .chain(auto_resources::notes(now, then))
         .chain(port_variable::notes(then))
         .chain(networks::notes(app, now, then))
+        .chain(pipelines::notes(then))
         .collect();
 
     let mut plan = Plan { app: app.into(), is_new: now.is_none(), services: services.collect(), notes };
     if let Some(now) = now {
+        plan.add_changed_limits(now, then);
         plan.add_later_restarts(now, then);
     }
     plan
@@ -190,12 +195,14 @@ fn as_stored(then: &ServiceSpec, now: Option<&ServiceSpec>) -> ServiceSpec {
     let Some(now) = now else { return then };
     then.address = now.address;
     then.restarts = now.restarts;
+    then.inherit_revision(Some(now));
     let mut options = then.options().clone();
     options.route_history.clone_from(&now.options().route_history);
     options.server = now.options().server;
     // An earlier release stored a job without this mark.
     options.job &= now.is_stated_job() || !now.is_batch();
     then.set_options(options);
+    then.join_pipeline(Some(now), 0);
     then.placement.image_architectures.clone_from(&now.placement.image_architectures);
     if let (Some(then), Some(now)) = (&mut then.schedule, &now.schedule) {
         then.since = now.since;
@@ -210,6 +217,7 @@ fn fields(now: &ServiceSpec, then: &ServiceSpec) -> Vec<FieldChange> {
     let flat = |spec: &ServiceSpec| {
         let mut found = BTreeMap::new();
         flatten(&serde_json::to_value(spec).unwrap_or_default(), String::new(), &mut found);
+        found.remove("metadata.options.kept_revision");
         found
     };
     let (before, after) = (flat(now), flat(then));

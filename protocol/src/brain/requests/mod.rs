@@ -9,7 +9,9 @@
 //! - `features`: keeps the features that older peers would misread out of a mixed cluster.
 //! - `images`: resolves image names to digests, and refuses a rollback to an image that is gone.
 //! - `isolation`: keeps the change records of namespaces apart, and each namespace within its share of the writes.
+//! - `limits`: lets a job keep its revision when only its limits change.
 //! - `replicas`: checks that replicas have their stable addresses.
+//! - `retry`: runs ended tasks of a job again.
 //! - `services`: stops, starts and deploys some services of an app.
 //! - `shipped`: refuses a spec whose shipped content no machine has.
 
@@ -18,7 +20,9 @@ mod dry_run;
 mod features;
 mod images;
 mod isolation;
+mod limits;
 mod replicas;
+mod retry;
 mod rollout;
 mod services;
 mod shipped;
@@ -193,7 +197,7 @@ impl Requests {
         if is_rollback {
             spec.keep_jobs(env.state.documents().get(&app).map(|document| &*document.spec));
         }
-        let (spec, mut warnings) = with_supported_features(env, &app, spec.with_servers_marked())?;
+        let (spec, mut warnings) = with_supported_features(env, &app, spec.with_pipelines().with_servers_marked())?;
         warnings.extend(spec.dependency_warnings(name));
 
         // A rollback restores revisions as they were, so that it replaces no task that has one of them.
@@ -202,6 +206,7 @@ impl Requests {
             spec = with_restarts(env, &app, spec);
             spec = edits::with_changed_secrets(env, &app, spec);
             spec = with_digests(env, &app, spec);
+            spec = limits::with_kept_revisions(env, &app, spec, &mut warnings);
         }
 
         let spec = with_times(env, &app, spec);

@@ -23,6 +23,7 @@
 //! - `summaries`: records the peak use of services.
 //! - `traffic`: handles the reports of proxies, and judges the responses of a new revision.
 //! - `frameworks`: places the tasks of frameworks.
+//! - `pipelines`: passes a requested run on to the later steps of a pipeline.
 //! - `gangs`: starts the members of complete gangs.
 //! - `sidecars`: places each sidecar next to its owner.
 //! - `dependencies`: starts tasks in order after a reboot, a stop or a restart.
@@ -54,6 +55,7 @@ mod holds;
 mod migration;
 mod pacing;
 mod penalties;
+mod pipelines;
 mod plan;
 mod port_census;
 mod prepare;
@@ -213,6 +215,8 @@ struct StewardedApp {
     ended_at: Option<u64>,
     /// The monotonic time at which a single run was first seen finished, in ms.
     finished_ms: Option<u64>,
+    /// Whether that run is kept longer, for a retry.
+    awaits_retry: bool,
     /// Set while the outcome of a single run is not recorded, because the run is about to be evicted.
     postponed: Option<runs::Postponed>,
     /// Set while the app has changes without a result.

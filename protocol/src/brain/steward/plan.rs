@@ -20,7 +20,7 @@ use crate::steward::overlap::RequestedRuns;
 use crate::steward::readiness::Readiness;
 use crate::steward::reconcile::{ClusterState, Plan, Work, reconcile, reconcile_with};
 use crate::steward::run::Job;
-use crate::steward::{array, cron, graph, rollout};
+use crate::steward::{array, cron, graph, retry, rollout};
 
 static NO_OUTCOMES: BTreeMap<String, Outcome> = BTreeMap::new();
 
@@ -145,8 +145,17 @@ impl Steward {
         let prepared = self.readiness(env, app, name, revision);
         let is_rolling_out = work.progress.is_some_and(|progress| progress.is_on());
         let pull_error = if is_rolling_out { rollout::last_pull_error(claims, revision) } else { None };
-        let readiness =
-            Readiness { errors, pull_error, ready_since, has_sidecars, ownerless, scales_down_by_slot, ..prepared };
+        let turn = rules::turn_of(env, document, name, service);
+        let readiness = Readiness {
+            errors,
+            pull_error,
+            ready_since,
+            has_sidecars,
+            ownerless,
+            turn,
+            scales_down_by_slot,
+            ..prepared
+        };
         let mut plan = reconcile_with(now, Some(work), claims, &self.surroundings(env), &readiness);
 
         // The planner sees only this service. These steps account for the others.
@@ -259,7 +268,8 @@ pub(crate) fn blocking_dependency(
 /// Describes why a service does not meet a condition. `None` if it does, or if it no longer exists.
 fn unmet(env: &Env, app: &AppId, spec: &AppSpec, name: &str, condition: Condition) -> Option<String> {
     let document = env.state.documents().get(app)?;
-    let service = spec.services.get(name)?;
+    // The steps of a pipeline wait for each other within each run, which `steward::pipeline` decides.
+    let service = spec.services.get(name).filter(|service| service.schedule.is_none())?;
 
     let is_away = |machine: &PeerId| env.peers.members().loss(env.cx.now(), machine, 0) != Loss::No;
     let outcomes = document.outcomes_by_slot(name);
@@ -299,6 +309,12 @@ pub(crate) fn shown_slots(
     let runs = document.runs.get(name);
     slots.extend(runs.into_iter().flatten().flat_map(|(run, request)| array::slots(Some(run), request.size)));
 
+    // The schedule's cursor may have passed the run of a retried task.
+    let retried = document.outcomes_of(name).filter(|outcome| retry::is_retry(outcome));
+    let retried: BTreeSet<&String> =
+        retried.map(|outcome| &outcome.slot).filter(|slot| array::instant(slot).is_some()).collect();
+    slots.extend(retried.iter().map(|slot| String::clone(slot)));
+
     let Some(schedule) = &service.schedule else { return slots };
     let cursor = env.state.cursor(document, name);
     let claims = env.state.index().slots(app, name).unwrap_or(&NO_SLOTS);
@@ -306,7 +322,10 @@ pub(crate) fn shown_slots(
     let mut requested = RequestedRuns::new(now, service, runs, |slot| document.outcome(name, slot), claims);
     requested.note_cancellations(document.outcomes_of(name));
     let is_lost = |machine: &PeerId| env.loss(service, machine) == Loss::Lost;
-    let due = cron::due_beside(now, service, schedule, cursor, (claims, &requested), is_lost);
+    let due = match rules::turn_of(env, document, name, service) {
+        Some(turn) => turn.due,
+        None => cron::due_beside(now, service, schedule, cursor, (claims, &requested), is_lost),
+    };
 
     // The steward's clock may be slightly behind, so a due run is shown as pending only after a margin.
     let margin_ms = match schedule.starting_deadline_ms {
@@ -317,7 +336,7 @@ pub(crate) fn shown_slots(
         let run_slots = due.slots(*instant, service);
         let is_late = instant.saturating_add(margin_ms) <= now.wall;
         if is_late || run_slots.iter().any(|slot| claims.contains_key(slot)) {
-            slots.extend(run_slots);
+            slots.extend(run_slots.into_iter().filter(|slot| !retried.contains(slot)));
         }
     }
     slots

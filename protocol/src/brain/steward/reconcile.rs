@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::auctions::AuctionOptions;
 use super::dormancy::Attempt;
 use super::pacing::{StopQuota, UNPACED_SIZE_MAX, app_size};
+use super::pipelines::release_steps;
 use super::{SLOTS_MAX, Steward};
 use crate::base::ids::AppId;
 use crate::base::injected_bug::InjectedBug;
@@ -91,6 +92,7 @@ impl Steward {
         let spec = self.review_sizes(env, app, spec);
         self.review_sleep(env, app, &spec);
         self.evaluate_conditions(env, app, &spec, is_paced);
+        release_steps(env, app, &spec);
 
         let PlanTotals { overlaps, outcomes } = self.reconcile_services(env, app, &spec);
 
@@ -265,6 +267,12 @@ impl Steward {
             Some(document) if !env.state.is_confined(app) => stewarded.run_ended_at(document),
             _ => None,
         };
+        if stewarded.ended_at.is_some() {
+            stewarded.awaits_retry = env.state.documents().get(app).is_some_and(|run| super::runs::awaits_retry(run));
+        } else {
+            // The age of a run that is retried counts from its new end.
+            stewarded.finished_ms = None;
+        }
 
         stewarded.answers.retain(|name, _| stewarded.waiting.contains_key(name));
         stewarded.preparations.retain(|name, _| spec.services.contains_key(name));
