@@ -93,6 +93,9 @@ pub struct NamespaceSettings {
     /// Longest grace period of a task that is preempted for another namespace; initially 30s.
     #[arg(long, value_name = "TIME", value_parser = human::duration)]
     pub reclaim_grace: Option<Duration>,
+    /// Time after its start in which only another namespace's guarantee preempts a task; initially `none`.
+    #[arg(long, value_name = "TIME", value_parser = duration_or_none)]
+    pub min_runtime: Option<Duration>,
     /// Back up the volumes that name no target to S3, SFTP or a directory; `none` ends that.
     #[arg(long, value_name = "TARGET")]
     pub backup_to: Option<String>,
@@ -118,6 +121,10 @@ fn ports(text: &str) -> Result<PortRanges, String> {
     };
     let ranges: Option<_> = text.split(',').filter(|_| text != amounts::NONE).map(range).collect();
     ranges.map(PortRanges).ok_or_else(|| "expected ports and ranges, as in 80,8000-8999".into())
+}
+
+fn duration_or_none(text: &str) -> Result<Duration, String> {
+    if text == amounts::NONE || matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { human::duration(text) }
 }
 
 fn retention(text: &str) -> Result<Retention, String> {

@@ -83,6 +83,7 @@ fn body(settings: &NamespaceSettings, current: &Namespace) -> NamespaceBody {
     body.priorities = settings.priorities;
     body.default_limits = merged(&settings.default_limits, &current.policy.default_limits);
     body.reclaim_grace_ms = settings.reclaim_grace.map(|grace| grace.as_millis().try_into().unwrap_or(u64::MAX));
+    body.min_runtime_ms = settings.min_runtime.map(|time| time.as_millis().try_into().unwrap_or(u64::MAX));
     let mut backup = DefaultBackupBody::default();
     backup.to = settings.backup_to.clone().map(|to| if to == amounts::NONE { String::new() } else { to });
     (backup.secret, backup.schedule) = (settings.backup_secret.clone(), settings.backup_schedule.clone());
@@ -95,9 +96,11 @@ fn body(settings: &NamespaceSettings, current: &Namespace) -> NamespaceBody {
 fn check_stored(body: &NamespaceBody, stored: &Namespace) -> Result<(), Failure> {
     let has_backup = body.backup.as_ref().is_some_and(|backup| backup.to.as_deref() != Some(""));
     let has_domains = !body.add_domains.is_empty() || !body.remove_domains.is_empty();
+    let has_min_runtime = body.min_runtime_ms.is_some_and(|ms| ms > 0);
     let ignored = match () {
         () if has_backup && stored.backup.is_none() => "a default backup",
         () if has_domains && stored.policy.domains.is_none() => "domains",
+        () if has_min_runtime && stored.policy.min_runtime_ms == 0 => "a minimum run time",
         () => return Ok(()),
     };
     Err(Failure::new(Exit::Failed, format!("the peer is too old for {ignored}")).hint("upgrade rialtod"))
@@ -134,6 +137,9 @@ fn details(namespace: &Namespace) -> String {
         ("default limits", or_none(amounts::show(&policy.default_limits))),
         ("reclaim grace", human::seconds(policy.reclaim_grace_ms.div_ceil(1_000))),
     ]);
+    if policy.min_runtime_ms > 0 {
+        pairs.push(("minimum run time", human::seconds(policy.min_runtime_ms.div_ceil(1_000))));
+    }
     if let Some(backup) = &namespace.backup {
         pairs.extend([
             ("backup to", backup.to.clone()),

@@ -148,7 +148,7 @@ pub struct Bidder {
     /// The claims that wait for their victims to end. `holds` lists those that wait for their gang.
     successors: BTreeSet<ClaimId>,
     holds: BTreeSet<ClaimId>,
-    /// The claims that the current solicitation must not preempt, because of their disruption budgets.
+    /// The claims that the current solicitation must not preempt, because of a disruption budget or a minimum run time.
     pub(crate) protected: BTreeSet<ClaimId>,
     /// The active claims that have a maximum run time.
     timed: BTreeSet<ClaimId>,

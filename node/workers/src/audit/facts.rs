@@ -61,6 +61,7 @@ const SETTING_FIELDS: &[&str] = &[
     "machine_ms",
     "max",
     "min",
+    "min_runtime_ms",
     "mode",
     "path",
     "paused",

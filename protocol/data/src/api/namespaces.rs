@@ -51,6 +51,9 @@ pub struct NamespaceBody {
     pub priorities: Option<(i32, i32)>,
     pub default_limits: AmountChanges,
     pub reclaim_grace_ms: Option<u64>,
+    /// The minimum run time of tasks, in ms. 0 removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_runtime_ms: Option<u64>,
     /// The backup of the volumes that set none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<DefaultBackupBody>,
@@ -83,6 +86,7 @@ impl NamespaceBody {
         }
         policy.priorities = self.priorities.unwrap_or(policy.priorities);
         policy.reclaim_grace_ms = self.reclaim_grace_ms.unwrap_or(policy.reclaim_grace_ms);
+        policy.min_runtime_ms = self.min_runtime_ms.unwrap_or(policy.min_runtime_ms);
         if let Some(changes) = &self.backup {
             namespace.backup = changes.apply(namespace.backup.take());
         }

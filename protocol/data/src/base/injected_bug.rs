@@ -198,6 +198,8 @@ pub enum OutageBug {
     SkipMonitoring,
     /// A drain stops a working task after a fixed time, although its successor is failing.
     GiveUpHandover,
+    /// Tasks are preempted within their namespace's minimum run time.
+    IgnoreMinRuntime,
 }
 
 /// A bug in the resizing of tasks.

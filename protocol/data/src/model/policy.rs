@@ -12,6 +12,7 @@ use super::placement::{PRIORITY_MAX, TIME_MS_MAX};
 use super::resources::{CPU_MILLIS, MEMORY_BYTES, Resources};
 use super::route_names::{ALL_DOMAINS, domain, unless_normal};
 use super::system_task;
+use crate::base::codec::is_default;
 
 /// The permission to run the host's own programs.
 pub const HOST_IMAGE: &str = "image=host";
@@ -53,6 +54,9 @@ pub struct Policy {
     pub default_limits: Resources,
     /// The longest grace period of a task that is preempted for another namespace, in ms.
     pub reclaim_grace_ms: u64,
+    /// How long after its start only another namespace's guarantee preempts a task, in ms.
+    #[serde(skip_serializing_if = "is_default")]
+    pub min_runtime_ms: u64,
 }
 
 impl Default for Policy {
@@ -64,6 +68,7 @@ impl Default for Policy {
             priorities: (-PRIORITY_MAX, PRIORITY_MAX),
             default_limits: Resources::default(),
             reclaim_grace_ms: 30_000,
+            min_runtime_ms: 0,
         }
     }
 }
@@ -157,6 +162,9 @@ impl Policy {
                 }
                 Some(_) => {}
             }
+        }
+        if self.min_runtime_ms > TIME_MS_MAX {
+            return Some(("min_runtime_ms", "the minimum run time cannot exceed 30 days".into()));
         }
         (self.reclaim_grace_ms > TIME_MS_MAX).then(|| ("reclaim_grace_ms", "the duration cannot exceed 30 days".into()))
     }

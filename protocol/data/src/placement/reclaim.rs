@@ -163,7 +163,27 @@ pub fn plan<'a>(
     hosts: impl FnOnce() -> Vec<Host<'a>>,
     preference: impl Fn(&Claim) -> Option<u8>,
 ) -> Vec<Step<'a>> {
+    plan_sparing(shares, request, claims_in, hosts, preference, |_| false)
+}
+
+/// Like [`plan`], but a claim that `is_spared` gives way only to a guarantee, and after the others of its rank.
+#[doc(hidden)]
+pub fn plan_sparing<'a>(
+    shares: &'a Shares,
+    request: &Request<'_>,
+    claims_in: impl Fn(&str) -> Vec<&'a Claim>,
+    hosts: impl FnOnce() -> Vec<Host<'a>>,
+    preference: impl Fn(&Claim) -> Option<u8>,
+    is_spared: impl Fn(&Claim) -> bool,
+) -> Vec<Step<'a>> {
     let Some(mut planner) = Planner::new(shares, request, &claims_in) else { return Vec::new() };
+    let is_guaranteed = planner.ground == Ground::Guarantee;
+    let preference = |claim: &Claim| {
+        let rank = preference(claim)?;
+        let is_last = is_spared(claim);
+        (is_guaranteed || !is_last).then_some((rank, is_last))
+    };
+
     let mut hosts = hosts();
     hosts.iter_mut().for_each(|host| planner.fill(host));
     let mut queues = planner.queues(&mut hosts, &claims_in, preference);
@@ -262,7 +282,7 @@ impl<'a, 'r> Planner<'a, 'r> {
         &self,
         hosts: &mut [Host<'a>],
         claims_in: &impl Fn(&str) -> Vec<&'a Claim>,
-        preference: impl Fn(&Claim) -> Option<u8>,
+        preference: impl Fn(&Claim) -> Option<(u8, bool)>,
     ) -> Queues<'a> {
         let mut borrowed: BTreeMap<&str, Option<BTreeSet<ClaimId>>> = BTreeMap::new();
         let mut gives_way = |claim: &'a Claim| {
@@ -407,6 +427,22 @@ mod tests {
 
     fn full(count: u8, size: u64) -> Vec<Claim> {
         (1..=count).map(|number| claim(number, "old", cpu(size))).collect()
+    }
+
+    #[test]
+    fn a_spared_claim_gives_way_only_to_a_guarantee_and_last() {
+        let (each, need, claims) = (cpu(4), cpu(1), full(4, 1));
+        let taken = |quota: Quota| -> Vec<u8> {
+            let shares = cluster(cpu(4), &[("new", quota)], &claims);
+            let claims_in = |name: &str| claims.iter().filter(|claim| claim.task.app.namespace == name).collect();
+            let hosts = || vec![Host::new(PeerId([0; 32]), &each, claims.iter(), 99)];
+            let is_spared = |claim: &Claim| claim.id.0[0] > 1;
+            let steps = plan_sparing(&shares, &request(&need, 2), claims_in, hosts, |_| Some(0), is_spared);
+            steps.iter().flat_map(|step| &step.victims).map(|victim| victim.claim.id.0[0]).collect()
+        };
+
+        assert_eq!(taken(Quota::default()), [1]);
+        assert_eq!(taken(guarantee(2)), [1, 4]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Keeps a bid from preempting the tasks that a disruption budget protects.
+//! Keeps a bid from preempting the tasks that a disruption budget or a minimum run time protects.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +31,17 @@ impl Agent {
         protected
     }
 
+    /// This machine's claims of a namespace that no priority may preempt yet.
+    pub(super) fn claims_within_min_runtime(&self, env: &Env, namespace: &str) -> BTreeSet<ClaimId> {
+        if rules::min_runtime_ms(env, namespace) == 0 {
+            return BTreeSet::new();
+        }
+
+        let claims = self.bidder.claims.values().map(|local| &local.claim);
+        let of_namespace = claims.filter(|claim| claim.task.app.namespace == namespace);
+        of_namespace.filter(|claim| rules::is_within_min_runtime(env, claim)).map(|claim| claim.id).collect()
+    }
+
     /// Computes a bid that preempts no protected claim. Only a bid that preempts pays for the check.
     pub(super) fn bid_within_budgets(
         &mut self,
@@ -44,7 +55,8 @@ impl Agent {
         let now = env.cx.now();
         let response = self.bidder.solicited(now, steward, solicit, until_ms, images, id);
         let BidResponse::Bid(Bid { bid, cost: Some(_), .. }) = &response else { return response };
-        let protected = self.protected_claims(env, &[]);
+        let mut protected = self.protected_claims(env, &[]);
+        protected.extend(self.claims_within_min_runtime(env, &solicit.app.namespace));
         let bidder = &mut self.bidder;
         let is_protected = |victim: &ClaimId| protected.contains(victim);
         if !bidder.reservation(bid).is_some_and(|one| one.victims.iter().flatten().any(is_protected)) {

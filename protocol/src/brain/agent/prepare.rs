@@ -229,15 +229,20 @@ impl Agent {
         }
         let (known, present) = self.images_of(&env.state, solicit);
         let images = Images { known, present, name: &solicit.image };
+
+        // The old task must not stop for a replacement that could then preempt nothing.
+        self.bidder.protected = self.claims_within_min_runtime(env, &solicit.app.namespace);
         let (now, bidder) = (env.cx.now(), &mut self.bidder);
-        match bidder.earmark(now, task, *replaces, solicit, images) {
+        let result = match bidder.earmark(now, task, *replaces, solicit, images) {
             Ok(in_place) => Ok((in_place, Vec::new())),
             Err(reason) => {
                 let after = bidder.earmark_after(now, task, *replaces, outgoing, solicit, images);
                 let by_plan = || Some((self.earmark_by_plan(env, task, *replaces, solicit, &reason)?, Vec::new()));
                 after.map(|after| (true, after)).or_else(by_plan).ok_or(reason)
             }
-        }
+        };
+        self.bidder.protected.clear();
+        result
     }
 
     /// Finds or starts the executor's job for a task, and extends its life. Returns its id and whether it is done. A

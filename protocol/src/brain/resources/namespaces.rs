@@ -13,7 +13,7 @@ use crate::model::access::Scope;
 use crate::model::app::NAMESPACE;
 use crate::model::namespace::{NAMESPACES_MAX, Namespace, unqualify};
 use crate::model::{AppSpec, ServiceSpec};
-use crate::wire::{PROTOCOL_POOL, PROTOCOL_SAFETY};
+use crate::wire::{PROTOCOL_POOL, PROTOCOL_SAFETY, PROTOCOL_V6};
 
 /// The name in messages of a service's access to the API.
 const API_FEATURE: &str = "x-rialto.api";
@@ -35,6 +35,9 @@ pub(in crate::brain) fn set_namespace(
         return Err(RequestError::Denied(message));
     }
     namespace.incarnation = namespaces.record(&namespace.name).map_or(0, |last| last.namespace.incarnation);
+    if namespace.policy.min_runtime_ms > 0 {
+        env.require_protocol(PROTOCOL_V6, "a minimum run time")?;
+    }
     match namespace.backup {
         Some(_) => env.require_protocol(PROTOCOL_POOL, "a default backup")?,
         None if namespace.policy.domains.is_some() => env.require_protocol(PROTOCOL_POOL, "a list of domains")?,

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 
 use super::filter::passed_over;
+use super::min_runtime::is_within_min_runtime;
 use super::terms::apart_from;
 use crate::base::ids::{AppId, PeerId};
 use crate::base::injected_bug::OutageBug;
@@ -130,6 +131,7 @@ impl<'a> CopyGroup<'a> {
         let can_preempt = |claim: &&&Claim| {
             let mut services = self.ties.services.iter();
             !self.ties.services.is_empty()
+                && !is_within_min_runtime(self.env, claim)
                 && services.all(|(task, service)| outranks(&task.app.namespace, service.priority, claim))
         };
         let mut used = index.used(peer).relevant_to(&need);

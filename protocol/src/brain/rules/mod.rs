@@ -14,6 +14,7 @@
 //! - `holds`: the capacity that is held for starving tasks, and which other tasks may use it.
 //! - `restarts`: which attempts of a task count as restarts.
 //! - `budgets`: which tasks a disruption budget protects.
+//! - `min_runtime`: which tasks their namespace's minimum run time protects.
 //! - `preemption`: which tasks must give way under quotas, and why a quota holds a task back.
 //! - `spare`: the part of a limit that spare tasks may use.
 
@@ -26,6 +27,7 @@ mod filter;
 mod fitness;
 pub(crate) mod holds;
 mod images;
+mod min_runtime;
 mod policy;
 mod preemption;
 mod restarts;
@@ -46,8 +48,9 @@ pub(crate) use filter::{passed_over, unfit};
 pub(super) use fitness::decline_for_lack;
 pub(crate) use fitness::{Lack, Needs};
 pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable, stranded_image};
+pub(super) use min_runtime::{is_within_min_runtime, min_runtime_ms, next_min_runtime_end_ms};
 pub(super) use policy::{limits_of, unfit_for_namespace};
-pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption};
+pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption, plan_preemption_later};
 pub(crate) use restarts::{encode_claim, restarts};
 pub(super) use slots::{
     NO_SLOTS, machine_slots, may_host_replica, ownerless_slots, replica_home, task_of, volumes_of, wanted_slots,

@@ -1,6 +1,7 @@
 //! Plans preemptions between namespaces, and describes the quota that holds a task back.
 
 use super::budgets::is_protected;
+use super::min_runtime::is_within_min_runtime;
 use crate::base::ids::AppId;
 use crate::base::injected_bug::InjectedBug;
 use crate::brain::env::Env;
@@ -37,6 +38,25 @@ pub(in crate::brain) fn plan_preemption<'a>(
     hosts: impl FnOnce() -> Vec<Host<'a>>,
     preference: impl Fn(&Claim) -> Option<u8>,
 ) -> Vec<Step<'a>> {
+    plan_sparing(env, request, hosts, preference, |claim| is_within_min_runtime(env, claim))
+}
+
+/// The plan that will be possible once all tasks have had their minimum run time.
+pub(in crate::brain) fn plan_preemption_later<'a>(
+    env: &'a Env,
+    request: &Request<'_>,
+    hosts: impl FnOnce() -> Vec<Host<'a>>,
+) -> Vec<Step<'a>> {
+    plan_sparing(env, request, hosts, |_| Some(0), |_| false)
+}
+
+fn plan_sparing<'a>(
+    env: &'a Env,
+    request: &Request<'_>,
+    hosts: impl FnOnce() -> Vec<Host<'a>>,
+    preference: impl Fn(&Claim) -> Option<u8>,
+    is_spared: impl Fn(&Claim) -> bool,
+) -> Vec<Step<'a>> {
     let is_spare = request.need.is_spare();
     let Some(shares) = env.shares().map(|shares| shares.tier(is_spare)) else { return Vec::new() };
     let has_waited = request.has_waited && !env.cx.has(InjectedBug::IgnoreShares);
@@ -47,7 +67,7 @@ pub(in crate::brain) fn plan_preemption<'a>(
     };
     let preference =
         |claim: &Claim| preference(claim).filter(|_| claim.need.is_spare() == is_spare && !is_protected(env, claim));
-    reclaim::plan(shares, &Request { has_waited, ..request.clone() }, claims_in, hosts, preference)
+    reclaim::plan_sparing(shares, &Request { has_waited, ..request.clone() }, claims_in, hosts, preference, is_spared)
 }
 
 /// Describes why `amounts` do not fit into the `bound` of a hold. `None` if they do.

@@ -329,9 +329,13 @@ impl Steward {
         (app, service): (&AppId, &str),
         count: u32,
         rank: Rank,
-        reasons: Vec<String>,
+        mut reasons: Vec<String>,
         progressed: bool,
     ) {
+        if let Some(reason) = self.min_runtime_reason(env, app, service, count) {
+            reasons.insert(0, reason);
+        }
+
         let now_ms = env.cx.now().ms;
         let jitter = env.cx.draw();
 

@@ -52,6 +52,8 @@ const RECHECK_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct Dormancy {
     review_ms: Option<u64>,
+    /// The next end of a task's minimum run time, after which pending work may preempt it.
+    min_runtime_end_ms: Option<u64>,
     paused_until_ms: u64,
     /// How many reviews in a row could not wake all services that may fit.
     backlog: u32,
@@ -81,7 +83,7 @@ pub(super) enum Recheck {
 
 impl Dormancy {
     pub fn deadline(&self) -> Option<u64> {
-        self.review_ms
+        self.review_ms.into_iter().chain(self.min_runtime_end_ms).min()
     }
 
     pub fn review_soon(&mut self, now_ms: u64) {
@@ -341,6 +343,9 @@ impl Steward {
     /// If a review is due, makes the services dormant that cannot be placed, and wakes the first of those that may.
     pub(super) fn review_dormancy(&mut self, env: &mut Env) {
         let now_ms = env.cx.now().ms;
+        if self.dormancy.min_runtime_end_ms.take_if(|end_ms| *end_ms <= now_ms).is_some() {
+            self.review_dormancy_soon(now_ms);
+        }
         if self.dormancy.review_ms.take_if(|review_ms| *review_ms <= now_ms).is_none() {
             return;
         }
@@ -387,6 +392,10 @@ impl Steward {
                     self.timers.schedule(&app, now_ms);
                 }
             }
+        }
+
+        if pairs > 0 {
+            self.dormancy.min_runtime_end_ms = rules::next_min_runtime_end_ms(env).map(|ms| now_ms.saturating_add(ms));
         }
 
         self.dormancy.paused_until_ms = now_ms + (pairs / PAIRS_PER_MS).min(PAUSE_MAX_MS);
@@ -546,7 +555,8 @@ pub(super) fn unpreemptible(
     }
 
     for claim in index.claims_of(machine) {
-        if !claim.state.has_ended() && outranks(namespace, priority, claim) {
+        if !claim.state.has_ended() && outranks(namespace, priority, claim) && !rules::is_within_min_runtime(env, claim)
+        {
             used.sub(&claim.need);
         }
     }

@@ -10,6 +10,7 @@
 //! - `awards`: sends awards and tracks them until their claims arrive.
 //! - `confinement`: selects the awards whose claims stay out of the ledger.
 //! - `quota`: keeps a namespace within its limit, and plans preemptions for its guarantee and fair share.
+//! - `min_runtime`: tells when tasks wait for the minimum run time of others.
 //! - `holds`: has machines keep freed capacity for a large task or a gang that starves.
 //! - `disk`: holds back the tasks that a disk quota forbids.
 //! - `prepare`: has a machine prepare a replacement before the old task is stopped.
@@ -52,6 +53,7 @@ mod frameworks;
 mod gangs;
 mod holds;
 mod migration;
+mod min_runtime;
 mod pacing;
 mod penalties;
 mod plan;

@@ -43,6 +43,16 @@ const UNFIT_MS: u64 = 30_000;
 /// By machine, the number of tasks and their victims.
 pub(super) type Preemptions = BTreeMap<PeerId, (u32, Vec<ClaimId>)>;
 
+/// The moment for which preemptions are planned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Moment {
+    Now,
+    /// The tasks have waited long enough for their fair share.
+    Soon,
+    /// All running tasks have also had their minimum run time.
+    AfterMinRuntimes,
+}
+
 /// The tightest quota on a service's new tasks.
 #[derive(Clone, Debug)]
 pub(super) struct Allowance {
@@ -250,10 +260,23 @@ impl Steward {
     pub(super) fn preemptions(
         &self,
         env: &Env,
+        service: (&AppId, &str, &ServiceSpec),
+        tasks: (u32, bool),
+        machines: &[(PeerId, u32)],
+        replaces: Option<&Claim>,
+    ) -> Preemptions {
+        self.preemptions_at(env, service, tasks, machines, replaces, Moment::Now)
+    }
+
+    /// Like [`Steward::preemptions`], as they would be at some moment.
+    pub(super) fn preemptions_at(
+        &self,
+        env: &Env,
         (app, name, spec): (&AppId, &str, &ServiceSpec),
         (count, gang): (u32, bool),
         machines: &[(PeerId, u32)],
         replaces: Option<&Claim>,
+        moment: Moment,
     ) -> Preemptions {
         let mut preemptions = Preemptions::new();
         let Some(shares) = env.shares() else { return preemptions };
@@ -291,13 +314,17 @@ impl Steward {
             priority: spec.priority,
             count: if gang { count } else { count.min(most).min(PLANNED_MAX) },
             gang,
-            has_waited: replaces.is_some() || waited_ms >= SHARE_AFTER_MS,
+            has_waited: moment != Moment::Now || replaces.is_some() || waited_ms >= SHARE_AFTER_MS,
             gains,
             loses,
         };
 
         let hosts = || preemption_hosts(env, (app, name, spec), &need, machines, replaced, &holds, rank);
-        for step in rules::plan_preemption(env, &request, hosts, |_| Some(0)) {
+        let steps = match moment {
+            Moment::Now | Moment::Soon => rules::plan_preemption(env, &request, hosts, |_| Some(0)),
+            Moment::AfterMinRuntimes => rules::plan_preemption_later(env, &request, hosts),
+        };
+        for step in steps {
             if preemptions.len() == ASKED_MAX && !gang && !preemptions.contains_key(&step.machine) {
                 break;
             }

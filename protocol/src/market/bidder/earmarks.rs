@@ -146,6 +146,7 @@ impl Bidder {
             let is_own = mine.claim.task.app == solicit.app && mine.claim.task.service == solicit.service;
             mine.claim.state < ClaimState::Stopping
                 && !mine.once
+                && !self.protected.contains(&mine.claim.id)
                 && !is_own
                 && others.iter().all(|other| other.id != mine.claim.id)
         };
