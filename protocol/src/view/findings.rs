@@ -63,6 +63,7 @@ impl View<'_> {
             all.extend(self.availability_findings(document, name));
             all.extend(self.memory_finding(document, name));
             all.extend(self.exit_finding(document, name));
+            all.extend(self.preemption_finding(document, name));
             if is_lasting(document) {
                 all.extend(self.rollout_finding(document, name));
                 all.extend(self.job_finding(document, name));

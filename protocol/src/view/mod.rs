@@ -68,6 +68,7 @@ mod places;
 mod pool_demand;
 mod port_reports;
 mod port_warnings;
+mod preemptions;
 pub mod proxies;
 mod reach;
 mod readiness;

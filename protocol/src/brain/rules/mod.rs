@@ -51,7 +51,7 @@ pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable
 pub(super) use min_runtime::{is_within_min_runtime, min_runtime_ms, next_min_runtime_end_ms};
 pub(super) use policy::{limits_of, unfit_for_namespace};
 pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption, plan_preemption_later};
-pub(crate) use restarts::{encode_claim, restarts};
+pub(crate) use restarts::{earlier_preemptions, encode_claim, restarts, was_preempted};
 pub(super) use slots::{
     NO_SLOTS, machine_slots, may_host_replica, ownerless_slots, replica_home, task_of, volumes_of, wanted_slots,
 };

@@ -47,6 +47,7 @@ kinds! {
     TASK_BLOCKED = "task_blocked", Serious, None, "see `rialto explain`";
     TASK_FAILING = "task_failing", Serious, Some(10), "see `rialto logs`";
     TASK_EXITING = "task_exiting", Warning, None, "see `rialto logs`";
+    TASK_PREEMPTED = "task_preempted", Warning, None, "give its namespace a guarantee or a minimum run time";
     OUT_OF_MEMORY = "out_of_memory", Warning, None, "give it more memory";
     DISK_LIMIT = "disk_limit", Serious, None, "delete data, or raise the limit with `rialto namespace update`";
     ROLLOUT_FAILED = "rollout_failed", Serious, Some(10), "see `rialto rollout status`";
