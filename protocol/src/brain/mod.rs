@@ -329,6 +329,7 @@ impl Brain {
             let now = self.env.majority_now();
             self.env.state.age_queue(now.ms, self.env.cx.me(), now.wall);
         }
+        self.env.user_turns_tick();
 
         // This daemon's identity. Its tasks are not resumed while it is unsure of that.
         self.identity.tick(

@@ -15,6 +15,7 @@ use crate::brain::rules;
 use crate::ledger::index::Queued;
 use crate::market::bidder::BidResponse;
 use crate::membership::State;
+use crate::model::app::NAMESPACE;
 use crate::model::rank::Rank;
 use crate::model::{Machine, Mode, Resources, ServiceRef, ServiceSpec};
 use crate::wire::Message;
@@ -158,11 +159,17 @@ impl Agent {
 /// Returns the pending services that their current steward recorded and that outrank the solicitation, if one is
 /// given.
 fn first_in_queue(env: &mut Env, before: Option<&Solicit>) -> Vec<Queued> {
+    let before = before.map(|solicit| (solicit, env.rank_in_turn(&solicit.app, &solicit.service, solicit.rank)));
     let goes_before = |(rank, app, service, _): &&Queued| {
-        before.is_none_or(|solicit| *rank < solicit.rank && (solicit.app != *app || solicit.service != *service))
+        before.is_none_or(|(solicit, own)| *rank < own && (solicit.app != *app || solicit.service != *service))
     };
+
+    // A cluster without accounts has only the default namespace.
+    let in_turn = env.queue_in_turn(NAMESPACE);
+    let by_rank = env.state.index().queue.iter().take(if in_turn.is_some() { 0 } else { SCANNED_MAX });
+
     let (mut waits, mut left_behind) = (Vec::new(), Vec::new());
-    for one in env.state.index().queue.iter().take(SCANNED_MAX).take_while(goes_before) {
+    for one in in_turn.into_iter().flatten().chain(by_rank).take_while(goes_before) {
         let (_, app, _, steward) = one;
         if env.steward_of(app) == Some(*steward) {
             waits.push(one.clone());

@@ -73,7 +73,8 @@ impl Agent {
         };
         if let (Some(solicit), Some(count)) = (before, wanted) {
             let namespace = solicit.app.namespace.as_str();
-            let is_behind = |(rank, app, ..): &Queued| app.namespace == namespace && *rank >= solicit.rank;
+            let own_rank = env.rank_in_turn(&solicit.app, &solicit.service, solicit.rank);
+            let is_behind = |(rank, app, ..): &Queued| app.namespace == namespace && *rank >= own_rank;
             let at = entries.iter().flatten().position(|entry| is_behind(entry)).unwrap_or(entries.len());
             entries.insert(at, None);
             contenders.insert(at, Contender { namespace, amounts: quota_amounts(&solicit.need), count });

@@ -14,6 +14,7 @@
 //! - `confinement`: which single runs and claims stay out of the ledger.
 //! - `own_claims`: stores this machine's confined claims.
 //! - `shares`: each namespace's allocation and share of the cluster.
+//! - `user_turns`: the order of the users in a namespace's queue.
 //! - `event_log`: writes each app's events to a ring of records and expires old ones.
 //! - `versions`: refuses features that older members would misread.
 
@@ -30,6 +31,7 @@ mod records;
 mod round_trips;
 mod shares;
 mod tolerance;
+mod user_turns;
 mod versions;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -72,6 +74,7 @@ pub(crate) struct Env {
     /// What the daemon has found in the secrets with certificates, by their stored names.
     pub(crate) inspections: BTreeMap<String, Inspection>,
     accounts: Option<Accounts>,
+    user_turns: user_turns::UserTurns,
     event_log: EventLog,
     /// The changes that the components have not seen yet. It is empty between two steps.
     changes: VecDeque<Change>,
@@ -103,6 +106,7 @@ impl Env {
             sole_voter: None,
             inspections: BTreeMap::new(),
             accounts: None,
+            user_turns: Default::default(),
             event_log: EventLog::default(),
             changes: VecDeque::new(),
             cx,

@@ -116,6 +116,7 @@ impl Env {
         self.peers.observe(&self.cx, &self.state, applied);
         self.accounts.iter_mut().for_each(|accounts| accounts.observe(&self.cx, &self.state, applied));
         self.follow_vacancies(applied);
+        self.user_turns.observe(self.cx.now().ms, applied);
         if matches!(applied, Applied::Machine { .. }) {
             self.assignment.members_changed();
         }

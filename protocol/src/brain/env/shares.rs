@@ -142,8 +142,19 @@ impl Env {
         namespace: &str,
         most: usize,
     ) -> impl Iterator<Item = (&Queued, &Pending)> + use<'_> {
+        self.pending_among(namespace, self.queue_in_turn(namespace), most)
+    }
+
+    /// Like [`Env::pending_in`], in the order of `entries`, or without them in the order of the ranks.
+    pub(super) fn pending_among<'a>(
+        &'a self,
+        namespace: &str,
+        entries: Option<&'a [Queued]>,
+        most: usize,
+    ) -> impl Iterator<Item = (&'a Queued, &'a Pending)> + use<'a> {
         let index = self.state.index();
-        index.queues.of(namespace).take(most).filter_map(move |entry| {
+        let by_rank = index.queues.of(namespace).take(if entries.is_some() { 0 } else { most });
+        entries.into_iter().flatten().take(most).chain(by_rank).filter_map(move |entry| {
             let (_, app, service, steward) = entry;
             // A record that its steward lost in a repair of its ledger can outlive the app.
             self.state.desired_service(app, service)?;

@@ -112,9 +112,7 @@ impl Steward {
             bound.take(&holds.amounts_before(env, app, name), 1);
             // A service with a hold has its room already.
             let Some(rank) = rank.filter(|_| holds.of_service(app, name).is_none()) else { continue };
-            let ahead = env.pending_in(&app.namespace, AHEAD_MAX);
-            let ahead =
-                ahead.take_while(|((other, of, service, _), _)| (*other, of, service.as_str()) < (rank, app, name));
+            let ahead = env.pending_before(app, name, rank, AHEAD_MAX).into_iter();
             for ((_, of, service, _), pending) in
                 ahead.filter(|(_, one)| one.at_limit && one.need.is_spare() == spec.is_spare())
             {
