@@ -115,6 +115,13 @@ fn read_scheduling(
         service.container.set_options(options);
     }
 
+    if let Some(entry) = level.remove("ends_with") {
+        let read = |text: &str| text.parse().map_err(|why| format!("invalid value '{}'; {why}", shown(text)));
+        let mut options = service.container.options().clone();
+        options.ends_with = reader.value(&entry.value, &join(path, "ends_with"), read).unwrap_or_default();
+        service.container.set_options(options);
+    }
+
     for (key, flag) in
         [("ordered", &mut service.ordered), ("stable_address", &mut service.container.network.stable_address)]
     {

@@ -5,12 +5,12 @@
 //! deadlock on each other's capacity. After it has started, a gang is like any other service: lost tasks are replaced
 //! individually. `rounds` handles the gangs that restart together instead.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{ClaimId, PeerId};
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::Loss;
-use crate::model::{ClaimState, ServiceSpec};
+use crate::model::{ClaimState, Outcome, ServiceSpec};
 use crate::wire::StopReason;
 
 use super::reconcile::Plan;
@@ -25,13 +25,12 @@ pub(super) fn stop_outdated(outdated: &mut Vec<(PeerId, ClaimId, StopReason)>, p
     has_old
 }
 
-/// Adapts a plan for individual tasks to a gang. `finished` returns whether a slot's work is done, and `loss` the
-/// status of a claim's machine.
+/// Adapts a plan for individual tasks to a gang. `loss` returns the status of a claim's machine.
 pub(super) fn plan_gang(
     spec: &ServiceSpec,
     claims: &Slots,
     given: &BTreeSet<String>,
-    finished: impl Fn(&str) -> bool,
+    outcomes: &BTreeMap<String, Outcome>,
     loss: impl Fn(&ClaimEntry) -> Loss,
     outdated: &mut Vec<(PeerId, ClaimId, StopReason)>,
     plan: &mut Plan,
@@ -44,7 +43,10 @@ pub(super) fn plan_gang(
     let mut held: Vec<(PeerId, ClaimId)> = Vec::new();
     for number in 1..=spec.replicas {
         let slot = number.to_string();
-        let done = finished(&slot);
+        let outcome = outcomes.get(&slot);
+        let done = outcome.is_some_and(|outcome| outcome.revision == revision);
+        // The attempts up to a withdrawn outcome belong to an earlier run of the gang.
+        let floor = outcome.map_or(0, |outcome| outcome.attempt);
         begun |= done;
         let mut covered = done;
         let of_slot = || claims.get(&slot).into_iter().flatten();
@@ -62,6 +64,7 @@ pub(super) fn plan_gang(
             // A gang that was stopped or preempted as a whole must be assembled again.
             let ended_itself = matches!(claim.state, ClaimState::Exited | ClaimState::Failed)
                 && claim.started_at.is_some()
+                && claim.attempt > floor
                 && Some(claim.attempt) == last;
             begun |= ended_itself || (live && !waits && claim.state < ClaimState::Stopping);
             if claim.state < ClaimState::Stopping && loss == Loss::No {
@@ -113,7 +116,7 @@ mod tests {
             let missing = ["1", "2"].map(|slot| Slot { slot: slot.into(), attempt: 3, of: 0 }).into();
             let mut plan = Plan { missing, ..Plan::default() };
             let loss = |entry: &ClaimEntry| if entry.owner == first { of_first } else { Loss::No };
-            plan_gang(&spec, &claims, &BTreeSet::new(), |_| false, loss, &mut Vec::new(), &mut plan);
+            plan_gang(&spec, &claims, &BTreeSet::new(), &BTreeMap::new(), loss, &mut Vec::new(), &mut plan);
             assert_eq!((plan.together, plan.missing.len()), (together, 2), "{of_first:?}");
         }
     }

@@ -17,6 +17,7 @@
 //! - [`floating`]: when a machine takes, keeps or gives up a floating address.
 //! - [`snapshots`]: when a volume gets its next snapshot, and which ones go.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement. `rounds`: gangs that restart together.
+//!   `gang_end`: the end of another gang that cannot succeed.
 //! - `reopen`: the outcomes that no longer count after a change of the restart policy.
 //! - [`graph`]: dependencies between services. `ordered`: the order in which replicas start.
 
@@ -30,6 +31,7 @@ pub mod drain;
 pub(crate) mod failures;
 pub mod floating;
 mod gang;
+pub(crate) mod gang_end;
 pub mod global;
 pub mod graph;
 pub(crate) mod judge;

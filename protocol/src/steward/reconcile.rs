@@ -18,7 +18,7 @@ use super::readiness::Readiness;
 use super::rollout::RolloutTimers;
 use super::slot::{Outdated, SlotContext, SlotStatus, end, loss_of, unwanted};
 use super::surplus::stop_surplus;
-use super::{array, gang, ordered, reopen, rounds};
+use super::{array, gang, gang_end, ordered, reopen, rounds};
 use crate::base::ids::{ClaimId, PeerId};
 use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
@@ -367,13 +367,16 @@ impl<C: ClusterState> Pass<'_, C> {
     /// Plans a gang as a whole. The tasks that this stops are removed from `outdated`.
     fn reconcile_gang(&self, last_round: Option<u32>, outdated: &mut Vec<Outdated>, plan: &mut Plan) {
         let Pass { now, work, claims, cluster, .. } = *self;
-        let Work { spec, revision, .. } = *work;
-        let finished = |slot: &str| work.outcomes.get(slot).is_some_and(|outcome| outcome.revision == revision);
+        let spec = work.spec;
         let loss = |entry: &ClaimEntry| loss_of(cluster, spec, &entry.owner);
+
+        if gang_end::plan(work, claims, loss, plan) {
+            return outdated.clear();
+        }
 
         let mut remaining: Vec<_> = outdated.iter().map(|task| (task.owner, task.claim, task.why)).collect();
         if last_round.is_none() {
-            gang::plan_gang(spec, claims, work.given, finished, loss, &mut remaining, plan);
+            gang::plan_gang(spec, claims, work.given, work.outcomes, loss, &mut remaining, plan);
         } else if !gang::stop_outdated(&mut remaining, plan) {
             rounds::plan(now, work, claims, loss, plan);
         }

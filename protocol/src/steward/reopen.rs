@@ -5,11 +5,12 @@
 //! an older peer, then sees the outcome of an earlier revision, and the slot runs again.
 
 use super::array;
+use super::gang_end::follows_gang;
 use crate::ledger::index::ClaimEntry;
 use crate::model::{Outcome, ServiceSpec};
 
 /// Among the outcomes of one attempt, that with the greatest revision wins.
-const WITHDRAWN: u64 = u64::MAX;
+pub(super) const WITHDRAWN: u64 = u64::MAX;
 /// The time after which the slot of a withdrawn outcome is looked at again, in ms.
 pub(super) const LOOK_MS: u64 = 200;
 
@@ -35,6 +36,10 @@ fn is_final(spec: &ServiceSpec, outcome: &Outcome, entries: &[ClaimEntry]) -> bo
     }
     // A gang that restarts together has its outcomes as a whole.
     if outcome.exit_code == Some(0) || spec.restarts_together() {
+        return true;
+    }
+    // `gang_end` withdraws it together with the failure that it follows.
+    if spec.gang && follows_gang(outcome) {
         return true;
     }
     match spec.retries_max() {

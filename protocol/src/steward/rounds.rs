@@ -5,6 +5,7 @@
 //! the steward stops all its members, waits for their end, and auctions the next round.
 //!
 //! A job records its outcomes all at once: when a round has succeeded in every slot, or has failed without a retry left.
+//! With `ends_with: first`, the success of the first slot is enough.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use crate::base::time::Now;
 use crate::ledger::index::{ClaimEntry, Slots};
 use crate::membership::Loss;
 use crate::model::{Claim, ClaimState, Outcome, Restart, ServiceSpec};
-use crate::wire::{GANG_BROKEN, StopReason};
+use crate::wire::{GANG_BROKEN, GANG_SUCCEEDED, StopReason};
 
 /// The claims with one attempt number, each with its slot and the status of its machine.
 #[derive(Default)]
@@ -41,6 +42,9 @@ pub(super) fn plan(now: Now, work: &Work<'_>, claims: &Slots, loss: impl Fn(&Cla
     plan.together = true;
     // The choice between duplicates is made slot by slot, and could mix two rounds.
     plan.stop.retain(|(.., why)| *why != StopReason::Duplicate);
+    if spec.ends_with_first() && end_with_first(work, &rounds, plan) {
+        return;
+    }
     if let Some(outcomes) = outcomes(work, &rounds) {
         plan.outcomes = outcomes;
         return;
@@ -83,6 +87,40 @@ fn rounds<'a>(work: &Work<'_>, claims: &'a Slots, loss: impl Fn(&ClaimEntry) -> 
         }
     }
     rounds.into_values().collect()
+}
+
+/// Ends the job if its first member has succeeded, and returns whether it has. The others then succeed with it.
+fn end_with_first(work: &Work<'_>, rounds: &[Round<'_>], plan: &mut Plan) -> bool {
+    let spec = work.spec;
+    let found = rounds.iter().find_map(|round| {
+        let successes = round.by_slot(|claim| has_succeeded(spec, claim));
+        let first = successes.get("1").copied()?;
+        Some((round, successes, first))
+    });
+    let Some((round, successes, first)) = found else { return false };
+
+    // The job's dependents must not start beside its members.
+    for round in rounds {
+        round.stop(spec, plan);
+    }
+    let mut members = rounds.iter().flat_map(|round| &round.0);
+    if members.any(|(_, entry, loss)| !entry.claim.state.has_ended() && *loss != Loss::Lost) {
+        return true;
+    }
+
+    let members = round.by_slot(|_| true);
+    for slot in array::slots(None, spec.replicas) {
+        let member = members.get(slot.as_str()).copied();
+        let mut result = outcome(&slot, member.unwrap_or(first), work.revision, false);
+        if !successes.contains_key(slot.as_str()) {
+            result.exit_code = Some(0);
+            result.reason = Some(GANG_SUCCEEDED.into());
+            result.ended_at = result.ended_at.or(first.claim.ended_at);
+            result.machine = member.map(|entry| entry.owner);
+        }
+        plan.outcomes.push(result);
+    }
+    true
 }
 
 /// The outcome of every slot, once the job has finished.

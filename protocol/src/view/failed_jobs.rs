@@ -5,6 +5,7 @@ use crate::brain::{revision_of, steward};
 use crate::ledger::Document;
 use crate::model::namespace::cli_for;
 use crate::model::{Claim, Condition, Outcome};
+use crate::steward::gang_end::follows_gang;
 use crate::steward::last_run::last_result;
 use crate::view::findings::of_service;
 use crate::view::{Finding, View, is_apart};
@@ -66,7 +67,7 @@ impl View<'_> {
             false => latest.is_none() && spec.replicas > 0,
         };
         let failed = outcomes().filter(|outcome| outcome.exit_code != Some(0) && counts(outcome));
-        let outcome = needed.or(failed.max_by_key(|outcome| outcome.revision == revision))?;
+        let outcome = needed.or(failed.max_by_key(|outcome| (outcome.revision == revision, !follows_gang(outcome))))?;
         let is_outdated = !is_apart(&outcome.slot) && outcome.revision != revision;
         // The new revision runs the slot again, and its outcome then replaces this one.
         let runs_again = || {
@@ -89,7 +90,7 @@ impl View<'_> {
 fn failed_dependency<'a>(document: &'a Document, job: &str) -> Option<&'a Outcome> {
     let services = &document.spec.services;
     let spec = services.get(job).filter(|spec| spec.is_batch() && spec.replicas > 0 && services.len() > 1)?;
-    let failed = document.outcomes_of(job).find(|outcome| {
+    let failed = document.outcomes_of(job).filter(|outcome| !follows_gang(outcome)).find(|outcome| {
         outcome.exit_code != Some(0) && !is_apart(&outcome.slot) && outcome.revision == revision_of(document, job, spec)
     })?;
     let mut conditions = services.values().filter(|one| one.replicas > 0).filter_map(|one| one.depends_on.get(job));

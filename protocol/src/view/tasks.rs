@@ -15,6 +15,7 @@ use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::{ClaimState, Mode, Outcome, ServiceSpec};
 use crate::steward::array;
+use crate::steward::gang_end::follows_gang;
 use crate::view::{Reach, View};
 
 /// The number of finished tasks that are listed by default. System tasks count separately, so they displace no others.
@@ -217,6 +218,14 @@ impl View<'_> {
                 if let Some(outcome) = outcomes.get(&entry.claim.id) {
                     row.lost = outcome.lost;
                     row.done = true;
+                    if follows_gang(outcome) {
+                        row.reason.clone_from(&outcome.reason);
+                    }
+                    // Clients judge a job by its rows. The code with which such a task was stopped is no failure.
+                    if follows_gang(outcome) && outcome.exit_code == Some(0) {
+                        row.state = ClaimState::Exited.word().into();
+                        row.exit_code = outcome.exit_code;
+                    }
                 }
                 row
             }
@@ -244,7 +253,8 @@ impl View<'_> {
             let claim = &entry.claim;
             claim.state.has_ended()
                 && claim.state != ClaimState::Superseded
-                && (claim.attempt, claim.exit_code) == (outcome.attempt, outcome.exit_code)
+                && claim.attempt == outcome.attempt
+                && (claim.exit_code == outcome.exit_code || follows_gang(outcome))
         };
         claims.iter().find(is_it).map(|entry| entry.claim.id)
     }

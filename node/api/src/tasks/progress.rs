@@ -59,7 +59,7 @@ pub fn is_final(row: &TaskRow, app: Option<&AppSpec>) -> bool {
         || row.done
         || match row.state.as_str() {
             // The whole gang may start again, until its steward records the outcomes.
-            _ if service.container.options().restart_together => false,
+            _ if service.restarts_together() => false,
             "exited" => service.finishes(row.exit_code),
             // A task that had started was interrupted, and its steward decides whether to retry it.
             "failed" => service.restart == Restart::No && row.started_at.is_none(),

@@ -324,6 +324,7 @@ pub const EXTENSION: Level = Level {
         supported("disk", Text, "disk space to reserve for the task, such as `20g`"),
         supported("gang", Switch, "all tasks start together or not at all"),
         supported("restart_together", Switch, "when one task of a gang fails or is lost, all its tasks start again"),
+        supported("ends_with", OneOf(&["all", "first"]), "`first`: the exit of a gang's rank 0 is the job's result"),
         supported("keeps_machine", Switch, "a machine pool does not move the tasks in order to shrink"),
         supported("follow_image", Text, "how often to look for a new digest of the image's tag, such as `5m`"),
         supported("user_namespace", Switch, "root in the task is an unprivileged user of the machine"),

@@ -149,6 +149,21 @@ fn placement_and_priority_keys_are_read() {
 }
 
 #[test]
+fn only_a_gang_that_is_a_job_can_end_with_its_first_task() {
+    let web = service("x-rialto: {count: 2, gang: true, ends_with: first}");
+    assert!(web.ends_with_first() && web.restarts_together());
+    for (keys, message) in [
+        ("count: 2, gang: true, ends_with: last", "expected all or first"),
+        ("count: 2, ends_with: first", "set x-rialto.gang"),
+        ("gang: true, ends_with: first", "set restart: no or on-failure"),
+    ] {
+        let text = format!("services: {{web: {{image: web, x-rialto: {{{keys}}}}}}}");
+        let errors = crate::parse(&text, "compose.yaml").unwrap_err();
+        assert!(errors[0].message.ends_with(message), "{errors:?}");
+    }
+}
+
+#[test]
 fn a_tier_and_the_restart_of_a_gang_are_read() {
     let web = service("x-rialto: {tier: spare, gang: true, restart_together: true}");
     assert!(web.is_spare() && web.restarts_together());

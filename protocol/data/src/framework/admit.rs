@@ -121,6 +121,7 @@ fn normalize(template: &ServiceSpec, gang: bool) -> Result<Arc<ServiceSpec>, Ref
         ("a strict singleton", template.guard().is_some()),
         ("retries", template.batch.retries.is_some()),
         ("restart_together", template.container.options().restart_together),
+        ("ends_with", template.ends_with_first()),
         ("a volume per replica", template.container.mounts.has_per_replica()),
         ("the options of a volume", template.options().volumes().next().is_some()),
         ("a route", !template.options().routes.is_empty()),

@@ -141,6 +141,7 @@ impl Container {
         // An eviction would run the command twice, so the user must ask for spare capacity.
         options.tier = Tier::Ordinary;
         options.restart_together = false;
+        options.ends_with = super::gang::EndsWith::All;
         options.drill = None;
         self.set_options(options);
     }

@@ -16,6 +16,7 @@ use super::backup_task::BackupTask;
 use super::container::{Container, path_fault};
 use super::copies::COPIES_MAX;
 use super::drill::{DrillMark, DrillPolicy};
+use super::gang::EndsWith;
 use super::one_off::BaseService;
 use super::protection::{BackupPolicy, SnapshotPolicy};
 use super::provider_task::ProviderTask;
@@ -183,6 +184,9 @@ pub struct TaskOptions {
     /// For a gang: when one task fails or is lost, all tasks stop and start again.
     #[serde(skip_serializing_if = "is_default")]
     pub restart_together: bool,
+    /// For a gang that is a job: the tasks whose success ends it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ends_with: EndsWith,
     /// Makes the first health checks follow each other closely, because requests wait for the task. Its machine sets this
     /// for a service that can sleep, so it is not part of a revision.
     #[serde(skip_serializing_if = "is_default")]

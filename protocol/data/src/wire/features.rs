@@ -82,6 +82,7 @@ const FEATURES: &[Row] = {
         (PROTOCOL_TRUST, FirstOf(route_option), None),
         (PROTOCOL_TRUST, Flag("a drill", |one| one.container.options().drill.is_some()), None),
         (PROTOCOL_V6, Flag("accepting no_rollback", |one| one.accepts("no_rollback")), None),
+        (PROTOCOL_V6, Flag("x-rialto.ends_with", ServiceSpec::ends_with_first), None),
         (PROTOCOL_V6, Flag("accepting unflushed_writes", accepts_unflushed_writes), None),
         (PROTOCOL_V6, Flag("max_unavailable with restart: no or on-failure", has_budget_and_may_end), None),
         (PROTOCOL_V6, Flag("a drill's command with restart: no or on-failure", has_drill_command_and_may_end), None),

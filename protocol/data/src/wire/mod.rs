@@ -277,6 +277,12 @@ pub const OVER_DISK_LIMIT: &str = "its namespace exceeded its disk limit";
 /// A further text of [`StopReason::Ungathered`], for a task that had started. It is stored in claims, so it must not change.
 #[doc(hidden)]
 pub const GANG_BROKEN: &str = "its gang lost another task";
+/// The same in a gang that ends with its first task. It is stored in claims, so it must not change.
+#[doc(hidden)]
+pub const GANG_ENDED: &str = "its gang has ended";
+/// The reason in the outcomes of the other tasks of such a gang. It is stored in documents, so it must not change.
+#[doc(hidden)]
+pub const GANG_SUCCEEDED: &str = "stopped because the first task of its gang has succeeded";
 
 /// The start of the reason for a start that failed through the machine's fault, before the task's program ran. It is
 /// stored in claims and in task directories, so it must not change.
@@ -339,7 +345,7 @@ impl StopReason {
             preempted::MEMORY_NEEDED | preempted::STARVED | preempted::DRAINED => Some(Self::Preempted),
             preempted::LIMIT_NEEDED | preempted::ADDRESS_NEEDED => Some(Self::Preempted),
             "it ran for longer than its deadline" | OVER_DISK_LIMIT => Some(Self::Overdue),
-            GANG_BROKEN => Some(Self::Ungathered),
+            GANG_BROKEN | GANG_ENDED => Some(Self::Ungathered),
             "replaced because it was unhealthy" => Some(Self::Unhealthy),
             _ => None,
         }

@@ -38,7 +38,7 @@ impl Rules {
         let awaited: BTreeSet<&String> = awaited.map(|(name, _)| name).collect();
         let job = |(name, service): (&String, &ServiceSpec)| {
             // Only its steward can tell whether a failure in a gang that restarts together is final.
-            let is_judged = service.restart == Restart::No && service.container.options().restart_together;
+            let is_judged = service.restart == Restart::No && service.restarts_together();
             let has_limit = service.batch.retries.is_some() || is_judged;
             let runs_once = service.restart == Restart::No && !has_limit;
             (name.clone(), Job { runs_once, may_loop: !runs_once && !has_limit && !awaited.contains(name) })

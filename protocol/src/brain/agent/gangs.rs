@@ -9,7 +9,7 @@ use crate::base::injected_bug::GangBug;
 use crate::brain::env::Env;
 use crate::model::{ClaimState, gang};
 use crate::steward::array;
-use crate::wire::{GANG_BROKEN, StopReason};
+use crate::wire::{GANG_BROKEN, GANG_ENDED, StopReason};
 
 impl Agent {
     /// Starts members of a complete gang, with the variables that describe it.
@@ -47,7 +47,10 @@ impl Agent {
         if mine.claim.state == ClaimState::Accepted && mine.hold_until_ms.is_some() {
             self.stop_claim(env, id, StopReason::Ungathered);
         } else if env.cx.gang_bug != Some(GangBug::KeepSurvivors) {
-            self.stop_claim_because(env, id, StopReason::Ungathered, GANG_BROKEN);
+            // In such a gang, the order to stop may also follow a success.
+            let ends_with = mine.spec.as_ref().map(|spec| spec.container.options().ends_with);
+            let reason = if ends_with == Some(gang::EndsWith::First) { GANG_ENDED } else { GANG_BROKEN };
+            self.stop_claim_because(env, id, StopReason::Ungathered, reason);
         }
     }
 }

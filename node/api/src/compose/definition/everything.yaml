@@ -90,7 +90,7 @@ services:
     x-rialto: { count: 4, parallelism: 2, retries: 3, deadline: 10m, tier: spare }
   train:
     image: host
-    x-rialto: { count: 3, gang: true, restart_together: true, resources: auto }
+    x-rialto: { count: 3, gang: true, restart_together: true, ends_with: first, resources: auto }
   report:
     image: host
     network_mode: host

@@ -62,6 +62,7 @@ const KEYS: &[(&str, &str)] = &[
     ("x-rialto.tier", "container.network.task.tier"),
     ("x-rialto.gang", "gang"),
     ("x-rialto.restart_together", "container.network.task.restart_together"),
+    ("x-rialto.ends_with", "container.network.task.ends_with"),
     ("x-rialto.accept", "metadata.options.accept"),
     ("x-rialto.keeps_machine", "metadata.options.keeps_machine"),
     ("x-rialto.follow_image", "metadata.options.follow_image_ms"),

@@ -137,6 +137,7 @@ fn placement(all: &mut Settings, service: &ServiceSpec) {
     all.unless_default("x-rialto.tier", &service.container.options().tier);
     all.unless_default("x-rialto.gang", &service.gang);
     all.unless_default("x-rialto.restart_together", &service.container.options().restart_together);
+    all.unless_default("x-rialto.ends_with", &service.container.options().ends_with);
     all.unless_default("x-rialto.keeps_machine", &service.options().keeps_machine);
     all.optional("x-rialto.follow_image", service.options().follow_image_ms.map(duration));
     all.unless_default("x-rialto.user_namespace", &service.container.options().user_namespace);
