@@ -28,7 +28,7 @@ impl View<'_> {
             rules::was_preempted(claim) && claim.ended_at.is_none_or(|at| now.saturating_sub(at) < RECENT_MS)
         };
 
-        let mut times = 0;
+        let mut times: u32 = 0;
         let mut rounds = BTreeSet::new();
         for (slot, entries) in self.brain.index().slots(app, name)? {
             let recent: Vec<&Claim> = entries.iter().map(|entry| &*entry.claim).filter(is_recent).collect();

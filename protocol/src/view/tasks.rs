@@ -222,7 +222,7 @@ impl View<'_> {
                         row.reason.clone_from(&outcome.reason);
                     }
                     // Clients judge a job by its rows. The code with which such a task was stopped is no failure.
-                    if follows_gang(outcome) && outcome.exit_code == Some(0) {
+                    if outcome.reason.as_deref() == Some(crate::wire::GANG_SUCCEEDED) {
                         row.state = ClaimState::Exited.word().into();
                         row.exit_code = outcome.exit_code;
                     }

@@ -67,8 +67,8 @@ impl UserTurns {
             Applied::Status { .. } => self.reviewed = None,
             Applied::Namespace { name } => self.note_change(now_ms, name),
             _ => {
-                for app in applied.claims().iter().filter_map(|change| change.app.as_ref()) {
-                    self.note_change(now_ms, &app.namespace);
+                for claim in applied.claims().iter().flat_map(|change| change.before.iter().chain(&change.after)) {
+                    self.note_change(now_ms, &claim.task.app.namespace);
                 }
             }
         }
@@ -185,7 +185,7 @@ fn available_to(env: &Env, namespace: &str) -> Resources {
 /// The user whose work an app is: the one who has opened the framework, or who has changed the app last.
 fn find_user(env: &Env, app: &AppId) -> Option<Arc<str>> {
     if app.is_framework() {
-        return Some(env.state.table(app)?.header.session.user.as_str().into());
+        return Some(env.state.table(app)?.header().session.user.as_str().into());
     }
 
     let document = env.state.documents().get(app)?;
