@@ -9,6 +9,7 @@ use rialto_protocol::model::app::NAMESPACE;
 use rialto_protocol::model::schedule::instant_of;
 use rialto_protocol::model::{Guard, Mode, Restart, ServiceSpec};
 use rialto_protocol::view::{TaskFilter, View};
+use rialto_protocol::wire::GANG_BROKEN;
 
 use super::history::Run;
 use super::rollout_ends;
@@ -198,10 +199,22 @@ pub fn batches(world: &World) -> Vec<String> {
         rows.entry(row.task.clone()).or_default().push(row);
     }
     for (task, service) in batch_tasks(&view) {
+        if service.gang && has_ended_with_gang(&task, &rows) {
+            continue;
+        }
         let rows = rows.get(&task.to_string()).map_or(&[][..], Vec::as_slice);
         found.extend(unfinished(world, &task, &service, rows).map(|what| format!("batch task {task} {what}")));
     }
     found
+}
+
+/// Whether a task was ended because another member of its gang has failed for good. That failure is checked like any.
+fn has_ended_with_gang(task: &TaskId, rows: &BTreeMap<String, Vec<TaskRow>>) -> bool {
+    let follows = |row: &TaskRow| row.reason.as_deref() == Some(GANG_BROKEN);
+    let of_gang = || rows.values().flatten().filter(|row| row.app == task.app.name && row.service == task.service);
+
+    of_gang().any(|row| row.done && row.slot == task.slot && follows(row))
+        && of_gang().any(|row| row.done && row.exit_code != Some(0) && !follows(row))
 }
 
 /// Lists the tasks of all desired batches.
