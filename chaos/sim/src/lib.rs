@@ -68,6 +68,7 @@ mod joining;
 mod leases;
 mod links;
 pub mod machine;
+pub mod min_runtimes;
 pub mod mirrors;
 mod newer_messages;
 pub mod oracle;

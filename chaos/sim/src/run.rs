@@ -252,6 +252,7 @@ pub(crate) fn run_seed(settings: &Settings, duty_bug: Option<DutyBug>) -> Outcom
             }
             run.world.exercise_capacity(*seed);
             run.world.exercise_fitness(*seed);
+            run.world.exercise_min_runtimes(*seed);
         }
     }
     Outcome {

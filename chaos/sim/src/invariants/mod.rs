@@ -121,6 +121,8 @@ pub const POOL_VOLUMES: &str = "pool-volumes";
 pub const GANGS: &str = "gang-atomic";
 /// The members of a gang that restarts together belong to one attempt, and know each other's addresses.
 pub const GANG_ROUNDS: &str = "gang-rounds";
+/// Within its minimum run time, a task is preempted only for another namespace's guarantee.
+pub const MIN_RUNTIME: &str = "min-runtime";
 /// A task with a volume runs on the machine that has the volume.
 pub const VOLUMES: &str = "volumes-pinned";
 /// No volume is written by two tasks of its slot.

@@ -1,9 +1,10 @@
-//! Tests the variables of a gang's tasks, and gangs that restart together.
+//! Tests the variables of a gang's tasks, gangs that restart together, and how gangs end.
 
 use std::collections::BTreeMap;
 
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::base::injected_bug::GangBug;
+use rialto_protocol::model::gang::EndsWith;
 use rialto_protocol::model::{Condition, NetworkMode, Restart, ServiceSpec, TaskSpec};
 use rialto_protocol::view::TaskFilter;
 use rialto_protocol::wire::Message;
@@ -126,6 +127,57 @@ fn a_job_succeeds_only_in_one_round() {
     exit(&mut cluster, 1, 0);
     cluster.wait("the dependent", 10_000, |cluster| results(cluster) == [Some(0); 3] && cluster.running(APP) == 1);
     assert!(members(&cluster).is_empty());
+}
+
+#[test]
+fn a_gang_that_cannot_succeed_ends_and_starts_again_as_a_whole() {
+    let with_retries = |retries: u32| {
+        let mut work = ServiceSpec { gang: true, restart: Restart::No, ..service(3, 3_000) };
+        work.batch.retries = Some(retries);
+        vec![("work", work)]
+    };
+    let mut cluster = TestCluster::new(8, 3);
+    cluster.deploy(APP, with_retries(1));
+    await_round(&mut cluster, 1, 3);
+
+    exit(&mut cluster, 2, 3);
+    cluster.wait("the retry", 10_000, |cluster| members(cluster).get(&2).is_some_and(|member| member.2.attempt == 2));
+    assert_eq!(cluster.starts(APP), 4, "the others go on while a retry is left");
+
+    exit(&mut cluster, 2, 3);
+    cluster.wait("the end", 20_000, |cluster| results(cluster).len() == 3 && !cluster.all().contains_key(APP));
+    cluster.run(10_000);
+    assert_eq!((results(&cluster)[1], cluster.starts(APP)), (Some(3), 4));
+    let findings = cluster.view(0).findings();
+    let failure = findings.iter().find(|finding| finding.kind == "job_failed");
+    assert!(format!("{failure:?}").contains("train.work.2"), "{findings:?}");
+
+    cluster.deploy(APP, with_retries(5));
+    cluster.wait("the whole gang", 30_000, |cluster| members(cluster).len() == 3);
+    (1..=3).for_each(|slot| assert_knows_the_others(&cluster, slot));
+}
+
+#[test]
+fn the_exit_of_the_first_member_can_be_the_result() {
+    for code in [0, 7] {
+        let mut work = ServiceSpec { gang: true, restart: Restart::No, ..service(3, 3_000) };
+        let mut options = work.container.options().clone();
+        options.ends_with = EndsWith::First;
+        work.container.set_options(options);
+        let depends_on = [("work".to_string(), Condition::ServiceCompletedSuccessfully)].into();
+
+        let mut cluster = TestCluster::new(9, 3);
+        cluster.deploy(APP, vec![("work", work), ("after", ServiceSpec { depends_on, ..service(1, 1) })]);
+        await_round(&mut cluster, 1, 3);
+        exit(&mut cluster, 1, code);
+        cluster.wait("the end", 20_000, |cluster| results(cluster).len() == 3 && members(cluster).is_empty());
+        cluster.run(10_000);
+
+        let has_failed = cluster.view(0).findings().iter().any(|finding| finding.kind == "job_failed");
+        assert_eq!((results(&cluster)[0], has_failed), (Some(code), code != 0));
+        assert_eq!(results(&cluster) == [Some(0); 3], code == 0);
+        assert_eq!(cluster.running(APP), usize::from(code == 0), "the dependent starts only after a success");
+    }
 }
 
 #[test]

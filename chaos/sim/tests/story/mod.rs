@@ -41,6 +41,7 @@ mod invitations;
 mod kinds;
 mod local_data;
 mod local_paths;
+mod long_work;
 mod losses;
 mod market;
 mod membership;
