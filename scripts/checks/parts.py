@@ -107,7 +107,7 @@ VERIFY = [
     ignored("examples-stores", examples("cassandra kafka zookeeper")),
     ignored("examples-guests", examples("docker kubernetes")),
     ignored("examples-spark", examples("shared_cluster spark spark_plugin")),
-    ignored("examples-batch", examples("hadoop python storm torchrun")),
+    ignored("examples-batch", examples("hadoop mpi python storm torchrun")),
     Part("examples-pool-ec2", '"$target"/python/ec2/bin/python -B -m pytest examples/pool-ec2', needs=("setup",)),
     ignored(
         "stories",

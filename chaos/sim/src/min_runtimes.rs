@@ -66,8 +66,8 @@ impl World {
             return false;
         }
 
-        let tasks = 4 * phase.machines.len() as u32;
-        phase.deploy_tenant(PROTECTED, TRAINING, service(2 * tasks, TASK_MILLIS));
+        let tasks = 8 * phase.machines.len() as u32;
+        phase.deploy_tenant(PROTECTED, TRAINING, service(tasks, TASK_MILLIS));
         phase.allow(15_000);
 
         phase.inject_bug();

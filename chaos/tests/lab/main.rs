@@ -39,6 +39,7 @@ mod lab_examples_kafka;
 mod lab_examples_kubernetes;
 mod lab_examples_load;
 mod lab_examples_monitoring;
+mod lab_examples_mpi;
 mod lab_examples_patroni;
 mod lab_examples_python;
 mod lab_examples_shared_cluster;

@@ -38,10 +38,10 @@ fn app_of(spec: ServiceSpec) -> AppSpec {
 #[test]
 fn a_share_or_a_priority_waits_for_the_minimum_run_time_and_then_wakes() {
     for (namespace, priority) in [("web", 0), ("ml", 50)] {
-        let mut cluster = training(120_000);
+        let mut cluster = training(165_000);
         cluster.deploy_in(namespace, "ping", vec![("main", ServiceSpec { priority, ..service(1, 100) })]);
-        cluster.run(60_000);
-        assert_eq!(solicitations(&mut cluster, 50_000), 0, "the work of {namespace} is dormant");
+        cluster.run(90_000);
+        assert_eq!(solicitations(&mut cluster, 60_000), 0, "the work of {namespace} is dormant");
         assert_eq!((cluster.starts("train"), cluster.starts("ping")), (2, 0), "{namespace}");
 
         let rows = cluster.view(1).in_namespace(namespace).tasks(&TaskFilter::default());
