@@ -71,6 +71,32 @@ pub enum Job {
     /// Run a batch or scheduled service once, now.
     #[command(name = "run", alias = "dispatch", after_help = "Example:\n  rialto job run shop.report --wait")]
     Dispatch(Dispatch),
+    /// Download the output directories of a run's tasks, from whichever machines ran them.
+    #[command(after_help = "Examples:\n  rialto job fetch sweep\n  rialto job fetch sweep.run.7 results")]
+    Fetch(super::batch::Fetch),
+    /// Delete the output directories of ended tasks before they expire.
+    #[command(after_help = "Example:\n  rialto job discard sweep")]
+    Discard {
+        /// Run or task. An app or a service stands for all its runs.
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Cancel a run, or one of its tasks. A schedule goes on.
+    #[command(after_help = "Examples:\n  rialto job cancel sweep\n  rialto job cancel etl.transform.3")]
+    Cancel(Cancel),
+}
+
+#[derive(Debug, Group)]
+pub struct Cancel {
+    /// Run or task to cancel. An app or a service stands for its unfinished runs.
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    /// Do not wait for the tasks to stop.
+    #[arg(short, long)]
+    pub detach: bool,
+    /// Maximum time to wait.
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = crate::human::duration)]
+    pub timeout: std::time::Duration,
 }
 
 #[derive(Debug, Group)]

@@ -1,4 +1,4 @@
-//! `rialto job`: lists schedules, and starts a run of a batch service.
+//! `rialto job`: lists schedules, and starts and cancels the runs of jobs.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::deadline::follow_within;
 use super::ps::state;
 use super::schedules;
 use super::wait::{is_failed, retry};
-use crate::args::Job;
+use crate::args::{Dispatch, Job};
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
 use crate::output::{Output, report};
@@ -20,12 +20,18 @@ use crate::output::{Output, report};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub async fn job(client: &Client, out: Output, job: Job) -> Result<Exit, Failure> {
-    let dispatch = match job {
-        Job::Dispatch(dispatch) => dispatch,
+    match job {
+        Job::Fetch(fetch) => super::fetch::fetch(client, out, &fetch.name, fetch.dir).await,
+        Job::Discard { name } => super::fetch::discard(client, out, &name).await,
         Job::Ls { name, all_namespaces } => {
-            return schedules::list(client, out, name.as_deref(), all_namespaces).await.map(|()| Exit::Done);
+            schedules::list(client, out, name.as_deref(), all_namespaces).await.map(|()| Exit::Done)
         }
-    };
+        Job::Dispatch(dispatch) => run_now(client, out, dispatch).await,
+        Job::Cancel(cancel) => super::job_cancel::cancel(client, out, cancel).await,
+    }
+}
+
+async fn run_now(client: &Client, out: Output, dispatch: Dispatch) -> Result<Exit, Failure> {
     let Some((app, service)) = dispatch.name.split_once('.') else {
         return Err(Failure::usage(format!("'{}' is not a service", dispatch.name)).hint("expected APP.SERVICE"));
     };
@@ -50,13 +56,26 @@ fn new_run() -> ChangeId {
 
 /// Waits until the tasks of one run have ended. The service's other runs do not matter.
 async fn wait_for(client: &Client, name: Name<'_>, run: &str) -> Result<Exit, Failure> {
+    let run_name = format!("{}.{run}", name.whole);
+    if let Some(exit) = super::job_result::wait_for_runs(client, &run_name).await? {
+        if exit == Exit::Done {
+            report(format!("{run_name} has succeeded"));
+        }
+        return Ok(exit);
+    }
+
+    // An older peer does not judge runs.
     loop {
         let rows = retry(async || client.tasks(Some(name.whole), true).await).await?.data.tasks;
         let is_of_run = |row: &&TaskRow| array::parts(&row.slot).0 == Some(run);
         let tasks: Vec<&TaskRow> = present(&rows).into_values().filter(is_of_run).collect();
         if !tasks.is_empty() && tasks.iter().all(|row| has_ended(row)) {
             tasks.iter().for_each(|row| report(format!("{} {}", row.task, state(row))));
-            return Ok(if tasks.iter().any(|row| is_failed(row)) { Exit::Failed } else { Exit::Done });
+            return Ok(if tasks.iter().any(|row| is_failed(row) || row.state != "exited") {
+                Exit::Failed
+            } else {
+                Exit::Done
+            });
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -35,10 +35,11 @@
 //! | `routing` | The routes of apps, their settings and their certificates |
 //! | `frameworks` | Frameworks, their groups, named tasks and events |
 //! | `tasks` | Task listings, logs, sessions and resource usage |
+//! | `outputs` | The output directories of jobs |
 //! | `forwarding` | The receivers of logs |
 //! | `images` | Image import, pull and transfer; registry credentials |
 //! | `files` | Copies of shipped content, and the placement of volumes before a deploy |
-//! | `locks` | The lock group, its sessions and its queues |
+//! | `locks` | The lock group, its sessions, its queues and its values |
 //! | `cluster` | Machines, invitations, status, backups, rebalancing, local events and doctor |
 //! | `machine_pools` | Machine pools |
 //! | `upgrade` | Upgrades and their packages |
@@ -89,6 +90,7 @@ mod mirrors;
 mod namespaces;
 mod notify;
 mod openapi;
+mod outputs;
 mod pools;
 mod restore_holds;
 mod routes;

@@ -122,6 +122,7 @@ fn normalize(template: &ServiceSpec, gang: bool) -> Result<Arc<ServiceSpec>, Ref
         ("retries", template.batch.retries.is_some()),
         ("restart_together", template.container.options().restart_together),
         ("ends_with", template.ends_with_first()),
+        ("an output directory", template.container.options().output_dir.is_some()),
         ("a volume per replica", template.container.mounts.has_per_replica()),
         ("the options of a volume", template.options().volumes().next().is_some()),
         ("a route", !template.options().routes.is_empty()),

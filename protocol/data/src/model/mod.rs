@@ -13,8 +13,9 @@
 //! - The volumes, names and addresses of single replicas: `replica` and `template`.
 //! - Reservations that follow the measured use: [`auto_resources`].
 //! - Which services are servers, and which are jobs: `server`.
+//! - The states of a job's run: [`job_state`]. The outcomes that cancel its tasks: `cancellation`.
 //! - Disruption budgets: [`disruption`]. Sidecars and steps before a task: [`sidecar`].
-//! - Options that the closed types cannot hold: [`options`].
+//! - Options that the closed types cannot hold: [`options`]. The results of a job's task: `output_dir`.
 //! - The volumes on a machine's disks: [`volume_scan`]. The bind mounts that hold data: `host_data`.
 //! - The snapshots of volumes: [`snapshots`]. Their schedules and those of backups: [`protection`].
 //! - Backups of volumes: `backup_policy`, [`backup_target`], [`backup_task`] and [`backup_record`].
@@ -42,6 +43,7 @@ pub mod backup_record;
 pub mod backup_target;
 pub mod backup_task;
 pub mod build_task;
+pub(crate) mod cancellation;
 pub mod certificate;
 pub mod change;
 #[doc(hidden)]
@@ -75,6 +77,7 @@ pub mod hold;
 mod host_data;
 pub mod host_namespace;
 pub mod images;
+pub mod job_state;
 pub mod kind;
 pub mod lease;
 pub mod limits;
@@ -88,6 +91,7 @@ pub mod network;
 pub mod one_off;
 pub mod options;
 pub(crate) mod outcome;
+mod output_dir;
 pub mod place;
 pub mod placement;
 pub mod policy;

@@ -31,6 +31,7 @@ const EXPECTED: &str = "
     DELETE /v1/apps/{app}                     deployer
     GET    /v1/apps/{app}/backups             deployer
     POST   /v1/apps/{app}/backups             deployer
+    POST   /v1/apps/{app}/cancel              deployer
     POST   /v1/apps/{app}/check               deployer
     POST   /v1/apps/{app}/deploy              deployer
     GET    /v1/apps/{app}/definition          deployer
@@ -48,6 +49,7 @@ const EXPECTED: &str = "
     GET    /v1/apps/{app}/rollout             viewer
     POST   /v1/apps/{app}/rollout             deployer
     POST   /v1/apps/{app}/run                 deployer
+    GET    /v1/apps/{app}/runs                viewer
     POST   /v1/apps/{app}/scale               deployer
     GET    /v1/apps/{app}/schedules           viewer
     GET    /v1/apps/{app}/secrets             viewer
@@ -121,6 +123,10 @@ const EXPECTED: &str = "
     POST   /v1/locks/sessions                 deployer peer
     DELETE /v1/locks/sessions/{session}       deployer peer
     POST   /v1/locks/sessions/{session}/renew deployer peer
+    GET    /v1/locks/values                   viewer   peer
+    GET    /v1/locks/values/{key}             viewer   peer
+    POST   /v1/locks/values/{key}             deployer peer
+    DELETE /v1/locks/values/{key}             deployer peer
     GET    /v1/log-receivers                  viewer   peer
     PUT    /v1/log-receivers/{name}           admin
     DELETE /v1/log-receivers/{name}           admin
@@ -150,6 +156,9 @@ const EXPECTED: &str = "
     DELETE /v1/notifications/{name}           admin
     POST   /v1/notifications/{name}/test      admin
     GET    /v1/openapi.json                   user
+    GET    /v1/output-archives/{claim}        deployer peer
+    GET    /v1/outputs/{name}                 viewer   peer
+    DELETE /v1/outputs/{name}                 deployer peer
     GET    /v1/overview                       user
     GET    /v1/pools                          cluster
     POST   /v1/pools                          cluster

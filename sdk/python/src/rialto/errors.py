@@ -22,6 +22,10 @@ class Unavailable(RialtoError, ConnectionError):
     """No peer responded in time. A change may or may not have been applied."""
 
 
+class OutcomeUnknown(Unavailable):
+    """A change of a value was sent but not confirmed. It may have taken effect, or may take effect later."""
+
+
 class ApiError(RialtoError):
     """A peer refused a request. `code` is one of the error codes of the HTTP API."""
 
@@ -69,7 +73,7 @@ class ChangeFailed(RialtoError):
 
 
 class TaskFailed(RialtoError):
-    """The task ended without an exit code, for example because it could not start."""
+    """The task ended without an exit code, for example because it could not start, or exited with 0 at a stop."""
 
 
 class TaskLost(TaskFailed):
