@@ -13,7 +13,12 @@ use crate::wire::{GANG_BROKEN, GANG_ENDED, GANG_SUCCEEDED, StopReason};
 
 /// Whether another member of its gang has decided a task's outcome. Such a task is not to blame for a failure.
 pub(crate) fn follows_gang(outcome: &Outcome) -> bool {
-    matches!(outcome.reason.as_deref(), Some(GANG_BROKEN | GANG_ENDED | GANG_SUCCEEDED))
+    outcome.reason.as_deref().is_some_and(is_follower_reason)
+}
+
+/// Whether this is the stored reason of such an outcome.
+pub(crate) fn is_follower_reason(reason: &str) -> bool {
+    matches!(reason, GANG_BROKEN | GANG_ENDED | GANG_SUCCEEDED)
 }
 
 /// Adapts a plan for individual tasks to a gang that has failed, or no longer has. Returns whether it is such a gang.

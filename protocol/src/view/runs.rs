@@ -15,6 +15,7 @@ use crate::membership::State;
 use crate::model::change::ChangeKind;
 use crate::model::schedule::instant_of;
 use crate::model::{Condition, ServiceSpec};
+use crate::steward::gang_end::is_follower_reason;
 use crate::steward::run::{Job, Verdict, state_of};
 use crate::steward::{array, cron};
 
@@ -255,6 +256,7 @@ impl View<'_> {
         let cause = outcome.map_or(claim.and_then(|claim| claim.reason.as_deref()), |one| one.reason.as_deref());
         let reason = match state {
             JobState::Failed if outcome.is_some_and(|outcome| outcome.lost) => Some("its machine was lost".into()),
+            JobState::Failed if cause.is_some_and(is_follower_reason) => cause.map(String::from),
             JobState::Failed if claim.is_some_and(|claim| claim.oom_killed) => Some("out of memory".into()),
             JobState::Failed => Some(ending(exit_code, cause)),
             JobState::Cancelled if outcome.is_none() && slot_is_own(&slot) => Some("the job was stopped".into()),
@@ -368,7 +370,9 @@ fn sum_up(run: &mut JobRun) {
     run.started_at_ms = run.tasks.iter().filter_map(|task| task.started_at_ms).min();
     run.ended_at_ms = run.tasks.iter().filter_map(|task| task.ended_at_ms).max().filter(|_| run.state.has_ended());
 
-    let blamed = run.tasks.iter().find(|task| task.state == run.state && task.reason.is_some());
+    // The members that a failed gang has stopped come last.
+    let candidates = run.tasks.iter().filter(|task| task.state == run.state && task.reason.is_some());
+    let blamed = candidates.min_by_key(|task| task.reason.as_deref().is_some_and(is_follower_reason));
     let cause = blamed.map(|task| match (&task.reason, run.state) {
         (Some(reason), JobState::Failed) => format!("{}: {reason}", task.task),
         (reason, _) => reason.clone().unwrap_or_default(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use rialto_protocol::api::JobState;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::base::injected_bug::GangBug;
 use rialto_protocol::model::gang::EndsWith;
@@ -151,6 +152,8 @@ fn a_gang_that_cannot_succeed_ends_and_starts_again_as_a_whole() {
     let findings = cluster.view(0).findings();
     let failure = findings.iter().find(|finding| finding.kind == "job_failed");
     assert!(format!("{failure:?}").contains("train.work.2"), "{findings:?}");
+    let failed = cluster.view(0).runs_named("train.work").remove(0);
+    assert_eq!((failed.state, failed.reason.as_deref()), (JobState::Failed, Some("train.work.2: exit code 3")));
 
     cluster.deploy(APP, with_retries(5));
     cluster.wait("the whole gang", 30_000, |cluster| members(cluster).len() == 3);
@@ -176,6 +179,8 @@ fn the_exit_of_the_first_member_can_be_the_result() {
         let has_failed = cluster.view(0).findings().iter().any(|finding| finding.kind == "job_failed");
         assert_eq!((results(&cluster)[0], has_failed), (Some(code), code != 0));
         assert_eq!(results(&cluster) == [Some(0); 3], code == 0);
+        let expected = if code == 0 { JobState::Succeeded } else { JobState::Failed };
+        assert_eq!(cluster.view(0).runs_named("train.work")[0].state, expected);
         assert_eq!(cluster.running(APP), usize::from(code == 0), "the dependent starts only after a success");
     }
 }
