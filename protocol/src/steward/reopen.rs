@@ -5,6 +5,7 @@
 //! an older peer, then sees the outcome of an earlier revision, and the slot runs again.
 
 use super::array;
+use super::gang_end::follows_gang;
 use crate::ledger::index::ClaimEntry;
 use crate::model::{Outcome, ServiceSpec};
 
@@ -39,6 +40,10 @@ fn is_final(spec: &ServiceSpec, outcome: &Outcome, entries: &[ClaimEntry]) -> bo
     }
     // A gang that restarts together has its outcomes as a whole.
     if outcome.exit_code == Some(0) || spec.restarts_together() {
+        return true;
+    }
+    // `gang_end` withdraws it together with the failure that it follows.
+    if spec.gang && follows_gang(outcome) {
         return true;
     }
     match spec.retries_max() {

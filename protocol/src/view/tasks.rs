@@ -14,6 +14,7 @@ use crate::ledger::Document;
 use crate::ledger::index::ClaimEntry;
 use crate::membership::State;
 use crate::model::{ClaimState, Mode, Outcome, ServiceSpec};
+use crate::steward::gang_end::follows_gang;
 use crate::steward::{array, retry};
 use crate::view::{Reach, View};
 
@@ -217,6 +218,14 @@ impl View<'_> {
                 if let Some(outcome) = outcomes.get(&entry.claim.id) {
                     row.lost = outcome.lost;
                     row.done = true;
+                    if follows_gang(outcome) {
+                        row.reason.clone_from(&outcome.reason);
+                    }
+                    // Clients judge a job by its rows. The code with which such a task was stopped is no failure.
+                    if outcome.reason.as_deref() == Some(crate::wire::GANG_SUCCEEDED) {
+                        row.state = ClaimState::Exited.word().into();
+                        row.exit_code = outcome.exit_code;
+                    }
                 }
                 if let Some(cancellation) = self.cancellation_of(entry) {
                     row.reason.clone_from(&cancellation.reason);
@@ -263,7 +272,8 @@ impl View<'_> {
             // A cancellation is written before the task has an exit code.
             let is_cancelled =
                 outcome.is_cancelled() && claim.state == ClaimState::Stopped && claim.attempt >= outcome.attempt;
-            let is_same = (claim.attempt, claim.exit_code) == (outcome.attempt, outcome.exit_code);
+            let is_same =
+                claim.attempt == outcome.attempt && (claim.exit_code == outcome.exit_code || follows_gang(outcome));
             claim.state.has_ended() && claim.state != ClaimState::Superseded && (is_same || is_cancelled)
         };
         claims.iter().find(is_it).map(|entry| entry.claim.id)

@@ -42,6 +42,7 @@ mod job_runs;
 mod kinds;
 mod local_data;
 mod local_paths;
+mod long_work;
 mod losses;
 mod market;
 mod membership;

@@ -114,10 +114,8 @@ fn faults(root: &Command) -> Vec<String> {
             for (regular, synonyms) in FLAGS {
                 // The released `app restore --detach` returns only with the data restored, and programs rely on that.
                 // A job's `--deadline` is the key of its app file, which limits its tasks and not the command's wait.
-                let is_other_meaning = matches!(
-                    (path.as_str(), long),
-                    ("app restore", "background") | ("run" | "job retry", "deadline")
-                );
+                let is_other_meaning =
+                    matches!((path.as_str(), long), ("app restore", "background") | ("run" | "job retry", "deadline"));
                 require(
                     is_other_meaning || !synonyms.split(' ').any(|synonym| synonym == long),
                     &format!("use --{regular}"),

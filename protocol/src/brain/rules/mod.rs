@@ -15,6 +15,7 @@
 //! - `holds`: the capacity that is held for starving tasks, and which other tasks may use it.
 //! - `restarts`: which attempts of a task count as restarts.
 //! - `budgets`: which tasks a disruption budget protects.
+//! - `min_runtime`: which tasks their namespace's minimum run time protects.
 //! - `preemption`: which tasks must give way under quotas, and why a quota holds a task back.
 //! - `spare`: the part of a limit that spare tasks may use.
 
@@ -27,6 +28,7 @@ mod filter;
 mod fitness;
 pub(crate) mod holds;
 mod images;
+mod min_runtime;
 mod pipelines;
 mod policy;
 mod preemption;
@@ -48,11 +50,12 @@ pub(crate) use filter::{passed_over, unfit};
 pub(super) use fitness::decline_for_lack;
 pub(crate) use fitness::{Lack, Needs};
 pub(crate) use images::{NamedImage, images_to_run, images_to_start, is_reachable, stranded_image};
+pub(super) use min_runtime::{is_within_min_runtime, min_runtime_ms, next_min_runtime_end_ms};
 pub(crate) use pipelines::pipeline_of;
 pub(super) use pipelines::turn_of;
 pub(super) use policy::{limits_of, unfit_for_namespace};
-pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption};
-pub(crate) use restarts::{encode_claim, restarts};
+pub(super) use preemption::{Hold, active_claims, describe_hold, plan_preemption, plan_preemption_later};
+pub(crate) use restarts::{earlier_preemptions, encode_claim, restarts, was_preempted};
 pub(super) use slots::{
     NO_SLOTS, machine_slots, may_host_replica, ownerless_slots, replica_home, task_of, volumes_of, wanted_slots,
 };
