@@ -77,6 +77,9 @@ pub async fn settled(
 pub fn report_runs(runs: &[JobRun]) -> Exit {
     let lines: Vec<String> = runs.iter().filter(|run| run.state != JobState::Succeeded).flat_map(describe).collect();
     lines.iter().for_each(|line| report(one_line(line)));
+    for run in runs.iter().filter(|run| run.state == JobState::Failed) {
+        report(one_line(&format!("to run only the failed tasks again, use `rialto job retry {}`", run.name)));
+    }
     if lines.is_empty() { Exit::Done } else { Exit::Failed }
 }
 

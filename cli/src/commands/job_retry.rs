@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use rialto_client::{Client, new_change};
+use rialto_client::{Client, Wait, new_change};
 use rialto_protocol::api::{JobRun, JobState, Retried, RetryBody, listed};
 use tokio::time::sleep;
 
 use super::deadline::{Deadline, follow_within};
-use super::wait;
+use super::job_result::report_runs;
+use super::wait::{self, explained};
 use crate::args::Retry;
 use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::name::Name;
-use crate::output::{Output, one_line, report};
+use crate::output::{Output, report};
 
 /// The first and the longest interval between two looks at a run.
 const POLL_MIN: Duration = Duration::from_millis(250);
@@ -38,8 +39,12 @@ pub async fn retry(client: &Client, out: Output, retry: Retry) -> Result<Exit, F
             return Ok(Exit::Done);
         }
 
-        let runs = wait_until(client, name, &retried, |run| run.state.has_ended() || run.blocked).await?;
-        require_success(name, &runs).map(|()| Exit::Done)
+        let settled = wait_until(client, name, &retried, |run| run.state.has_ended() || run.blocked);
+        let runs = explained(client, name.without_slot().whole, Wait::Finished, settled).await?;
+        for run in runs.iter().filter(|run| run.state == JobState::Succeeded) {
+            report(format!("{} has succeeded", run.name));
+        }
+        Ok(report_runs(&runs))
     })
     .await
 }
@@ -73,7 +78,11 @@ pub async fn restart(
                 runs = wait_until(client, task, &retried, has_started).await?;
             }
             runs.retain(|run| run.state.has_ended() || run.blocked);
-            require_success(task, &runs)
+            match report_runs(&runs) {
+                Exit::Done => Ok(()),
+                _ => Err(Failure::new(Exit::Failed, format!("the restart of {} has failed", task.whole))
+                    .hint(format!("see `rialto logs {}`", task.whole))),
+            }
         };
         follow_within(Some(deadline.left()), &format!("rialto ps {}", task.whole), started).await?;
     }
@@ -116,20 +125,4 @@ async fn wait_until(
         sleep(pause).await;
         pause = POLL_MAX.min(pause * 2);
     }
-}
-
-/// Reports the result of each run, and fails unless all have succeeded.
-fn require_success(name: Name<'_>, runs: &[JobRun]) -> Result<(), Failure> {
-    for run in runs {
-        report(one_line(&format!("{}: {}", run.name, run.counts)));
-    }
-
-    // A run that waits for a failed one has no cause of its own.
-    let unsuccessful = runs.iter().filter(|run| run.state != JobState::Succeeded);
-    let Some(run) = unsuccessful.min_by_key(|run| run.blocked) else { return Ok(()) };
-    let cause = run.reason.as_deref().unwrap_or(run.state.name());
-    let failure = Failure::new(Exit::Failed, one_line(&format!("{} has not succeeded: {cause}", run.name)));
-
-    let failed = run.tasks.iter().find(|task| task.state == JobState::Failed);
-    Err(failure.hint(format!("see `rialto logs {}`", failed.map_or(name.app, |task| task.task.as_str()))))
 }

@@ -39,6 +39,12 @@ pub(crate) fn is_retry(outcome: &Outcome) -> bool {
     outcome.revision == reopen::WITHDRAWN && outcome.reason.as_deref() == Some(RETRIED)
 }
 
+/// The highest attempt that a slot has had, at any revision. A retry withdraws all up to it.
+pub(crate) fn last_attempt(entries: Option<&Vec<ClaimEntry>>, held: Option<&Outcome>) -> u32 {
+    let claimed = entries.into_iter().flatten().map(|entry| entry.claim.attempt);
+    claimed.chain(held.map(|outcome| outcome.attempt)).max().unwrap_or(0)
+}
+
 /// Splits the claims of a slot into those that a retry has withdrawn, and the later ones.
 pub(super) fn split(retry: &Outcome, entries: &[ClaimEntry]) -> (Vec<ClaimEntry>, Vec<ClaimEntry>) {
     entries.iter().cloned().partition(|entry| entry.claim.attempt <= retry.attempt)

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use super::View;
 use crate::api::{JobRun, JobState, JobTask};
 use crate::effect::RequestError;
-use crate::ledger::Document;
 use crate::model::{Guard, Overlap, ServiceSpec};
-use crate::steward::retry::TASKS_MAX;
+use crate::steward::retry::{TASKS_MAX, last_attempt};
 
 /// What a retry concerns.
 #[derive(Debug, Default)]
@@ -46,7 +45,7 @@ impl View<'_> {
                 continue;
             }
 
-            let siblings = self.runs_of(document, &run.service, spec);
+            let siblings = self.runs_under(&format!("{}.{}", run.app, run.service));
             let whole = siblings.iter().find(|other| other.id == run.id).unwrap_or(run);
             if let Some(refusal) = refusal(spec, whole, &siblings, tasks.len()) {
                 return Err(RequestError::Invalid(format!("cannot retry {}: {refusal}", run.name)));
@@ -60,7 +59,8 @@ impl View<'_> {
             for task in tasks {
                 // The tasks of a run can belong to several jobs.
                 let service = task.task.split('.').nth(1).unwrap_or(&run.service);
-                let attempt = self.last_attempt(document, service, &task.slot);
+                let entries = self.brain.index().slots(&document.app, service).and_then(|slots| slots.get(&task.slot));
+                let attempt = last_attempt(entries, document.outcome(service, &task.slot));
                 selection.tasks.entry(service.into()).or_default().insert(task.slot.clone(), attempt);
             }
             selection.runs.push(run.id.clone());
@@ -83,13 +83,6 @@ impl View<'_> {
         // `APP.SERVICE` is also the only name of the run that a deploy starts, which a requested run may have followed.
         let own = self.runs_under(name).into_iter().find(|run| run.name == name && has_failures(run));
         own.map_or(latest, |own| vec![own])
-    }
-
-    /// The highest attempt that a slot has had, at any revision.
-    fn last_attempt(&self, document: &Document, service: &str, slot: &str) -> u32 {
-        let entries = self.brain.index().slots(&document.app, service).and_then(|slots| slots.get(slot));
-        let claimed = entries.into_iter().flatten().map(|entry| entry.claim.attempt);
-        claimed.chain(document.outcome(service, slot).map(|outcome| outcome.attempt)).max().unwrap_or(0)
     }
 }
 

@@ -158,9 +158,9 @@ fn a_lost_task_of_a_single_run_is_retried_on_another_machine() {
 fn a_gang_is_retried_whole() {
     let mut cluster = TestCluster::new(6, 2);
     cluster.deploy(APP, vec![("main", ServiceSpec { gang: true, ..job(2, HOUR_MS) })]);
-    end_tasks(&mut cluster, &[Some(1), None]);
-    assert!(cluster.view(0).tasks_to_retry(JOB, false).is_err(), "a member still runs");
-    end_tasks(&mut cluster, &[Some(0)]);
+    end_tasks(&mut cluster, &[Some(0), None]);
+    assert!(cluster.view(0).tasks_to_retry(JOB, true).is_err(), "a member still runs");
+    end_tasks(&mut cluster, &[Some(1)]);
 
     retry(&mut cluster, JOB, 1, None);
     end_tasks(&mut cluster, &[Some(0), Some(0)]);

@@ -21,7 +21,7 @@ use crate::http::ndjson::{LINES_MAX, stream_of};
 /// The kinds of events that are about a namespace's own objects.
 const NAMESPACE_KINDS: &str = "autoscaled,certificate,changed,conflict,deployed,dispatched,exited,failed,framework,\
     healthy,login,lost,missed,ordered,overlap,placed,preempted,removed,resized,restarted,rolled back,rollout,scaled,\
-    secret,sleeping,stopped,superseded,unhealthy,volume,woken,cancelled";
+    secret,sleeping,stopped,superseded,unhealthy,volume,woken,cancelled,retried";
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

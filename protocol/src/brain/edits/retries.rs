@@ -1,14 +1,17 @@
 //! Adds retries to a change of an app's services. They share that change, so that no task runs again with its old
 //! limits, and no deploy fails for a task that it has given more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Purpose;
 use crate::api::listed;
-use crate::base::ids::{AppId, hex};
+use crate::base::ids::{AppId, PeerId, hex};
 use crate::brain::env::Env;
+use crate::ledger::index::Slots;
 use crate::ledger::{Document, Edit};
+use crate::model::job_state::JobState;
 use crate::model::{AppSpec, Mode, Outcome, ServiceSpec};
+use crate::steward::run::Job;
 use crate::steward::{array, retry};
 
 /// By service, the outcomes that make its tasks run again.
@@ -26,7 +29,7 @@ pub(super) fn note_for(env: &mut Env, app: &AppId, edit: &Edit, purpose: Purpose
     let (Edit::Spec(spec) | Edit::Again(spec)) = edit else { return None };
     let retries = match purpose {
         Purpose::Retry(retries) => retries.clone(),
-        _ => for_changed_limits(env.state.documents().get(app)?, spec),
+        _ => for_changed_limits(env, env.state.documents().get(app)?, spec),
     };
     if retries.is_empty() { None } else { Some(retry_edit(env, retries)) }
 }
@@ -37,7 +40,7 @@ pub(super) fn summary(retries: &Retries) -> String {
 }
 
 /// A job that changes runs again. If only its limits change, that holds only for the tasks that have failed.
-fn for_changed_limits(document: &Document, spec: &AppSpec) -> Retries {
+fn for_changed_limits(env: &Env, document: &Document, spec: &AppSpec) -> Retries {
     let mut retries = Retries::new();
     let mut room = retry::TASKS_MAX;
     for (name, service) in spec.services.iter().filter(|(_, service)| service.is_batch()) {
@@ -46,7 +49,7 @@ fn for_changed_limits(document: &Document, spec: &AppSpec) -> Retries {
             continue;
         }
 
-        let mut failed = failed_tasks(document, name, deployed);
+        let mut failed = failed_tasks(env, document, name, deployed);
         failed.truncate(room);
         room -= failed.len();
         if !failed.is_empty() {
@@ -57,16 +60,27 @@ fn for_changed_limits(document: &Document, spec: &AppSpec) -> Retries {
 }
 
 /// The retries of the failed tasks in a job's own run. A cancelled task stays cancelled.
-fn failed_tasks(document: &Document, name: &str, job: &ServiceSpec) -> Vec<Outcome> {
-    let revision = job.revision();
-    let is_own = |outcome: &&Outcome| outcome.revision == revision && array::parts(&outcome.slot).0.is_none();
-    let has_failed = |outcome: &Outcome| !outcome.has_succeeded() && !outcome.is_cancelled();
-    let ended: Vec<&Outcome> = document.outcomes_of(name).filter(is_own).collect();
+fn failed_tasks(env: &Env, document: &Document, name: &str, spec: &ServiceSpec) -> Vec<Outcome> {
+    let no_claims = Slots::new();
+    let claims = env.state.index().slots(&document.app, name).unwrap_or(&no_claims);
+    let outcomes = document.outcomes_by_slot(name);
+    let is_away = |_: &PeerId| false;
+    let job = Job { spec, revision: spec.revision(), claims, outcomes: outcomes.as_deref(), is_away: &is_away };
+
+    // A deploy reports a failure before the steward has recorded it, so the claims count too.
+    let known = claims.keys().chain(document.outcomes_of(name).map(|outcome| &outcome.slot));
+    let own: BTreeSet<&String> = known.filter(|slot| array::parts(slot).0.is_none()).collect();
+    let state = |slot: &str| job.task(slot, true).state;
 
     // The members of a gang are useless without each other.
-    let is_whole = job.gang && ended.len() >= job.replicas as usize && ended.iter().copied().any(has_failed);
+    let members = || array::slots(None, spec.replicas).map(|slot| state(&slot));
+    let is_whole = spec.gang && members().all(JobState::has_ended) && members().any(|one| one == JobState::Failed);
 
-    let again = ended.into_iter().filter(|outcome| is_whole || has_failed(outcome));
-    let machine = |outcome: &Outcome| if job.mode == Mode::Global { outcome.machine } else { None };
-    again.map(|outcome| retry::outcome(&outcome.slot, outcome.attempt, machine(outcome))).collect()
+    let again = own.into_iter().filter(|slot| is_whole || state(slot) == JobState::Failed);
+    let retries = again.map(|slot| {
+        let held = document.outcome(name, slot);
+        let machine = if spec.mode == Mode::Global { held.and_then(|held| held.machine) } else { None };
+        retry::outcome(slot, retry::last_attempt(claims.get(slot), held), machine)
+    });
+    retries.collect()
 }
