@@ -1,6 +1,7 @@
 //! Internal: what this crate adds after version 0.1.3 may change in any release.
 //!
-//! One machine's files of the audit log: its own entries, and its copies of other machines' files.
+//! One machine's files of the audit log: its own entries, and its copies of other machines' files. The history of runs
+//! and hours keeps its files in the same way.
 //!
 //! A file has one entry per line, in JSON. A later line with the same ID replaces an earlier one. Only the process that
 //! began a file adds entries to it, so a line that a crash has torn is the last of its file. All methods block.
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 use rialto_operations::audit::{AuditEntry, Lane, SEGMENT_BYTES, Scope, Segment, Segments, Selection, surplus};
 use rialto_protocol::base::ids::PeerId;
+use serde::Serialize;
 
 /// The name of the directory in the data directory.
 pub const DIRECTORY: &str = "audit";
@@ -36,10 +38,14 @@ pub struct Store {
 impl Store {
     /// Lists the files. The first write creates the directory.
     pub fn open(data: &Path, me: PeerId) -> Self {
-        let dir = data.join(DIRECTORY);
+        Self::in_directory(data.join(DIRECTORY), me)
+    }
+
+    /// Like [`Store::open`], for the files in any directory.
+    pub fn in_directory(dir: PathBuf, me: PeerId) -> Self {
         let listing = fs::read_dir(&dir).inspect_err(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(%error, "cannot read the directory of the audit log");
+                tracing::warn!(%error, directory = %dir.display(), "cannot read the directory");
             }
         });
         let file =
@@ -52,12 +58,17 @@ impl Store {
         &self.files
     }
 
-    fn path(&self, segment: &Segment) -> PathBuf {
+    pub fn path(&self, segment: &Segment) -> PathBuf {
         self.dir.join(segment.to_string())
     }
 
     /// Durably adds entries of this machine, and removes them from `entries`. After an error, the others remain.
     pub fn write(&mut self, lane: &Lane, entries: &mut Vec<AuditEntry>, now: u64) -> io::Result<()> {
+        self.write_lines(lane, entries, now)
+    }
+
+    /// Like [`Store::write`], for entries of any type.
+    pub fn write_lines<T: Serialize>(&mut self, lane: &Lane, entries: &mut Vec<T>, now: u64) -> io::Result<()> {
         self.latest = self.latest.max(now);
         while !entries.is_empty() {
             let (segment, length) = self.writable(lane);
@@ -120,7 +131,7 @@ impl Store {
         let mut bytes = vec![0; (range.end - range.start) as usize];
         let read = File::open(self.path(segment)).and_then(|file| file.read_exact_at(&mut bytes, range.start));
         let Err(error) = read else { return Some(bytes) };
-        tracing::warn!(%error, file = %segment, "cannot read a file of the audit log");
+        tracing::warn!(%error, file = %self.path(segment).display(), "cannot read a file");
         if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) {
             self.files.remove(segment);
         }
@@ -132,7 +143,7 @@ impl Store {
         for segment in surplus(&self.files, horizon) {
             match fs::remove_file(self.path(&segment)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(%error, file = %segment, "cannot delete a file of the audit log");
+                    tracing::warn!(%error, file = %self.path(&segment).display(), "cannot delete a file");
                 }
                 _ => {}
             }

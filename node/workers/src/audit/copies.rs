@@ -1,4 +1,4 @@
-//! Sends the audit log's files to other machines, receives theirs, and deletes the old ones.
+//! Sends the files of a shelf to other machines, receives theirs, and deletes the old ones.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Audit, Cluster};
+use super::Audit;
+use super::shelf::{Cluster, Shelf};
 use crate::http::error::Problem;
 use crate::http::forward::{self, CallError, Peers, parse};
 
@@ -39,7 +40,7 @@ struct Piece {
     bytes: Vec<u8>,
 }
 
-/// The response of `POST /v1/audit/copies`.
+/// The response of `POST /v1/audit/copies` and `POST /v1/history/copies`.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct AuditCopies {
     /// The length of each file on the holder's disk, in the order of the request.
@@ -48,9 +49,14 @@ pub struct AuditCopies {
 
 /// Stores the pieces in the body of a request.
 pub async fn receive(audit: &Audit, body: &[u8]) -> Result<AuditCopies, Problem> {
+    accept_pieces(&audit.shelf, body).await
+}
+
+/// Like [`receive`], for any shelf.
+pub(crate) async fn accept_pieces(shelf: &Shelf, body: &[u8]) -> Result<AuditCopies, Problem> {
     let malformed = || Problem::invalid("cannot parse the copies").at("body");
     let pieces: Vec<Piece> = decode(body).map_err(|_| malformed())?;
-    let stored = audit.with_store(move |store| {
+    let stored = shelf.with_store(move |store| {
         let accept = |piece: &Piece| {
             let length = store.accept(&Segment::parse(&piece.file).ok_or_else(malformed)?, piece.offset, &piece.bytes);
             length.map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot store the copy: {error}")))
@@ -58,29 +64,31 @@ pub async fn receive(audit: &Audit, body: &[u8]) -> Result<AuditCopies, Problem>
         pieces.iter().map(accept).collect::<Result<Vec<u64>, Problem>>()
     });
     let lengths = stored.await.map_err(|_| Problem::going_down())?;
-    audit.stored.notify_one();
+    shelf.stored.notify_one();
     Ok(AuditCopies { lengths: lengths? })
 }
 
-pub(super) fn start(audit: Arc<Audit>, me: PeerId, peers: Weak<dyn Peers>) {
+/// `route` is the path at which other machines receive the shelf's files.
+pub(crate) fn start(shelf: &Arc<Shelf>, me: PeerId, peers: Weak<dyn Peers>, name: Name, route: &'static str) {
     let never = CancellationToken::new();
-    supervise(Name::AuditCopies, &never, (audit, me, peers), |(audit, me, peers)| Box::pin(run(audit, *me, peers)));
+    let state = (shelf.clone(), me, peers, route);
+    supervise(name, &never, state, |(shelf, me, peers, route)| Box::pin(run(shelf, *me, peers, route)));
 }
 
 /// Runs for as long as the API exists. Without files it only waits.
-async fn run(audit: &Audit, me: PeerId, peers: &Weak<dyn Peers>) -> Result<(), Failure> {
-    let Some(store) = &audit.store else { return Ok(()) };
-    let mut cluster = audit.cluster.subscribe();
+async fn run(shelf: &Shelf, me: PeerId, peers: &Weak<dyn Peers>, route: &str) -> Result<(), Failure> {
+    let Some(store) = &shelf.store else { return Ok(()) };
+    let mut cluster = shelf.cluster.subscribe();
     let (mut copier, started) = (Copier::new(me), Instant::now());
     let now = move || started.elapsed().as_millis() as u64;
     loop {
         let Cluster { up, retention, .. } = cluster.borrow_and_update().clone();
         let has_files = !store.lock().await.files().is_empty();
-        audit.has_files.send_if_modified(|known| std::mem::replace(known, has_files) != has_files);
+        shelf.has_files.send_if_modified(|known| std::mem::replace(known, has_files) != has_files);
         succeeded();
         let planned_at = now();
         if let Some((retention, up)) = retention.zip(up).filter(|_| has_files) {
-            let planned = audit.with_store(move |store| {
+            let planned = shelf.with_store(move |store| {
                 store.prune(retention.horizon(wall_ms()));
                 let plan = copier.plan(store.files(), &up, planned_at);
                 (plan.into_iter().map(|(holder, spans)| (holder, read(store, spans))).collect::<Vec<_>>(), copier)
@@ -88,14 +96,14 @@ async fn run(audit: &Audit, me: PeerId, peers: &Weak<dyn Peers>) -> Result<(), F
             let (requests, returned) = planned.await?;
             copier = returned;
             let Some(peers) = peers.upgrade() else { return Ok(()) };
-            if exchange(&*peers, &mut copier, requests, now).await {
+            if exchange(&*peers, route, &mut copier, requests, now).await {
                 continue;
             }
             sleep(BATCH_PAUSE).await;
         }
         let wait_ms = copier.retry_at(planned_at).map_or(PRUNE_INTERVAL_MS, |at| at.saturating_sub(now()));
         tokio::select! {
-            () = audit.stored.notified() => {}
+            () = shelf.stored.notified() => {}
             _ = cluster.changed() => {}
             () = sleep(Duration::from_millis(wait_ms)), if has_files => {}
         }
@@ -114,6 +122,7 @@ fn read(store: &mut Store, spans: Vec<Span>) -> Vec<(Segment, Piece)> {
 /// Sends the requests of one round. Returns whether the next round is due at once.
 async fn exchange(
     peers: &dyn Peers,
+    route: &str,
     copier: &mut Copier,
     requests: Vec<(PeerId, Vec<(Segment, Piece)>)>,
     now: impl Fn() -> u64,
@@ -122,7 +131,7 @@ async fn exchange(
     for (holder, pieces) in requests.into_iter().filter(|(_, pieces)| !pieces.is_empty()) {
         let (segments, pieces): (Vec<Segment>, Vec<Piece>) = pieces.into_iter().unzip();
         let has_data = pieces.iter().any(|piece| !piece.bytes.is_empty());
-        let sent = timeout(SEND_TIMEOUT, send(peers, holder, pieces));
+        let sent = timeout(SEND_TIMEOUT, send(peers, route, holder, pieces));
         sending.push(async move { (holder, segments, has_data, sent.await.unwrap_or(Err(CallError::TimedOut))) });
     }
     let has_sent = !sending.is_empty();
@@ -135,7 +144,7 @@ async fn exchange(
                 }
             }
             Err(error) => {
-                tracing::debug!(%error, %holder, "cannot copy the audit log");
+                tracing::debug!(%error, %holder, route, "cannot copy files");
                 copier.fail(holder, now());
             }
         }
@@ -143,8 +152,8 @@ async fn exchange(
     has_sent
 }
 
-async fn send(peers: &dyn Peers, holder: PeerId, pieces: Vec<Piece>) -> Result<Vec<u64>, CallError> {
-    let request = Request::post("/v1/audit/copies").body(Body::from(encode(&pieces))).map_err(io::Error::other)?;
+async fn send(peers: &dyn Peers, route: &str, holder: PeerId, pieces: Vec<Piece>) -> Result<Vec<u64>, CallError> {
+    let request = Request::post(route).body(Body::from(encode(&pieces))).map_err(io::Error::other)?;
     let AuditCopies { lengths } = parse(forward::succeeded(peers.call(holder, request).await?).await?).await?;
     if lengths.len() == pieces.len() { Ok(lengths) } else { Err(io::Error::from(io::ErrorKind::InvalidData).into()) }
 }

@@ -23,7 +23,7 @@ fn with_writer(data: &Path, closing: &CancellationToken) -> Arc<Audit> {
 }
 
 async fn stored_bytes(audit: &Audit) -> u64 {
-    audit.with_store(|store| store.files().values().sum::<u64>()).await.unwrap()
+    audit.shelf.with_store(|store| store.files().values().sum::<u64>()).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -94,11 +94,11 @@ async fn a_failed_copy_is_repeated_without_a_new_entry() {
     let audit = with_writer(here.path(), &CancellationToken::new());
     let other = Audit::new(OTHER, "m2".into(), Some(there.path()));
     let peers: Arc<dyn Peers> = Arc::new(Holder { audit: other.clone(), requests: AtomicU64::new(0) });
-    audit.cluster.send_modify(|cluster| {
+    audit.shelf.cluster.send_modify(|cluster| {
         cluster.up = Some(Arc::new([ME, OTHER].into()));
         cluster.retention = Some(AuditRetention::new(1));
     });
-    copies::start(audit.clone(), ME, Arc::downgrade(&peers));
+    copies::start(&audit.shelf, ME, Arc::downgrade(&peers), Name::AuditCopies, "/v1/audit/copies");
     audit.begin("ann", "apps.remove").finish(true);
     sleep(600 * SECOND).await;
     let copied = stored_bytes(&other).await;

@@ -44,7 +44,7 @@ async fn run(audit: &Arc<Audit>, closing: &CancellationToken) -> Result<(), Fail
         }
         is_last = closing.is_cancelled();
         let own = audit.clone();
-        let written = audit.with_store(move |store| write(&own, store, is_last)).await?;
+        let written = audit.shelf.with_store(move |store| write(&own, store, is_last)).await?;
         if let Err(error) = &written {
             audit.write_failures.fetch_add(1, Ordering::Relaxed);
             failed(format!("cannot write the audit log; its entries wait in memory: {error}"));
@@ -63,7 +63,7 @@ fn write(audit: &Audit, store: &mut Store, is_last: bool) -> io::Result<()> {
     let mut result = Ok(());
     for (lane, mut entries) in lanes {
         match store.write(&lane, &mut entries, wall_ms()) {
-            Ok(()) => audit.stored.notify_one(),
+            Ok(()) => audit.shelf.stored.notify_one(),
             Err(error) => result = Err(error),
         }
         entries.into_iter().for_each(|entry| audit.journal().requeue(lane.clone(), entry));

@@ -21,6 +21,8 @@ pub use copies::{Copier, REQUEST_BYTES_MAX, Span};
 pub use journal::Journal;
 pub use query::{AuditQuery, LIMIT_MAX, Selection};
 pub use routes::{Recording, action};
+#[doc(hidden)]
+pub use segments::full_lanes;
 pub use segments::{Class, DAY_MS, Lane, SEGMENT_BYTES, Scope, Segment, Segments, surplus};
 
 /// One request or other action, or a summary of equal ones.

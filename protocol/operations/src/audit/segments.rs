@@ -28,16 +28,22 @@ pub enum Class {
     Bulk,
     /// Summaries of refusals and of strangers' requests.
     Refusals,
+    /// The history's runs. Like `Hours`, they are in a directory of their own.
+    Runs,
+    /// The history's charges for reserved resources.
+    Hours,
 }
 
 impl Class {
-    const ALL: [Self; 3] = [Self::Changes, Self::Bulk, Self::Refusals];
+    const ALL: [Self; 5] = [Self::Changes, Self::Bulk, Self::Refusals, Self::Runs, Self::Hours];
 
     fn word(self) -> &'static str {
         match self {
             Self::Changes => "changes",
             Self::Bulk => "bulk",
             Self::Refusals => "refusals",
+            Self::Runs => "runs",
+            Self::Hours => "hours",
         }
     }
 
@@ -47,6 +53,7 @@ impl Class {
             Self::Changes => (64 << 20, 512 << 20),
             Self::Bulk => (32 << 20, 128 << 20),
             Self::Refusals => (8 << 20, 32 << 20),
+            Self::Runs | Self::Hours => (64 << 20, 256 << 20),
         }
     }
 }
@@ -139,6 +146,27 @@ pub fn surplus(files: &Segments, horizon: u64) -> Vec<Segment> {
     deleted
 }
 
+/// The lanes that may have lost files to a budget, each with the time at which its oldest file was begun.
+#[doc(hidden)]
+pub fn full_lanes(files: &Segments, class: Class) -> Vec<(&Lane, u64)> {
+    let mut lanes: BTreeMap<&Lane, (u64, u64)> = BTreeMap::new();
+    for (segment, length) in files.iter().filter(|(segment, _)| segment.lane.class == class) {
+        let (size, oldest) = lanes.entry(&segment.lane).or_insert((0, u64::MAX));
+        *size += CHARGE_MIN.max(*length);
+        *oldest = segment.begun.min(*oldest);
+    }
+
+    // A deletion frees one file, whose last line may exceed the usual size.
+    let margin = 2 * SEGMENT_BYTES;
+    let (lane_max, total_max) = class.budgets();
+    let total: u64 = lanes.values().map(|(size, _)| size).sum();
+    let largest = lanes.values().map(|(size, _)| *size).max().unwrap_or(0);
+
+    // When all lanes together exceed their budget, the largest ones give way.
+    let limit = if total + margin > total_max { lane_max.min(largest) } else { lane_max };
+    lanes.into_iter().filter(|(_, (size, _))| size + margin > limit).map(|(lane, (_, oldest))| (lane, oldest)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -175,6 +203,17 @@ mod tests {
         let deleted = surplus(&all, 0);
         assert_eq!(deleted.len(), 632 - 512);
         assert!(deleted.iter().all(|segment| (100..112).contains(&segment.begun)));
+    }
+
+    #[test]
+    fn only_a_lane_at_its_budget_is_full() {
+        let mut all = files("quiet", Class::Runs, 0..3);
+        all.extend(files("loud", Class::Runs, 10..110));
+        for segment in surplus(&all, 0) {
+            all.remove(&segment);
+        }
+        let loud = Lane::new(Scope(Some(("loud".into(), 0))), Class::Runs);
+        assert_eq!(full_lanes(&all, Class::Runs), [(&loud, 46)]);
     }
 
     #[test]
