@@ -28,6 +28,7 @@ mod error;
 mod findings;
 mod forecast;
 mod forwarding;
+mod history;
 mod idle;
 mod image_download;
 mod invitations;

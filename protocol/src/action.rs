@@ -10,7 +10,7 @@ use crate::ledger::record::Draft;
 use crate::ledger::store_op::{Local, StoreOp};
 use crate::model::copies::CopyOrder;
 use crate::model::volume_move::Transfer;
-use crate::model::{ClockReport, Resources, TaskSpec};
+use crate::model::{Claim, ClockReport, Resources, TaskSpec};
 use crate::permits::PermitRequest;
 use crate::rights::RightsRequest;
 use crate::wire::PeerMessage;
@@ -66,6 +66,8 @@ pub enum Action {
     Stop { claim: ClaimId, grace_ms: u64 },
     /// The claim is no longer in the ledger, so its logs can be deleted.
     Forget { claim: ClaimId },
+    /// Count the hours of a task of this machine. It follows each change of a claim whose task has started.
+    Meter { claim: Arc<Claim> },
 
     // The lock group.
     /// Obtain a task's guarantee from the lock group, and report the results as [`crate::Trigger::Lease`]. Renew a lease

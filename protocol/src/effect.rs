@@ -37,6 +37,8 @@ pub enum Output {
     /// Find out whether a member completes a handshake at exactly this address, then report
     /// [`PlaceFact::Proof`](crate::model::place::PlaceFact::Proof). `is_older` means a protocol below 4.
     Prove { id: u64, peer: PeerId, address: std::net::SocketAddr, is_older: bool },
+    /// Count the hours of a task of this machine.
+    Meter { claim: std::sync::Arc<crate::model::Claim> },
 }
 
 /// The result of any successful request.

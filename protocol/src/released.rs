@@ -173,6 +173,7 @@ impl From<Output> for Action {
             Output::AwaitRequests { claim, ports } => Action::AwaitRequests { claim, ports },
             Output::Resize { claim, cpu_millis, limits } => Action::Resize { claim, cpu_millis, limits },
             Output::Copy { volume, order } => Action::Copy { volume, order },
+            Output::Meter { claim } => Action::Meter { claim },
             Output::ProbeLink { peer } => Action::ProbeLink { peer },
             Output::Prove { id, peer, address, is_older } => Action::Prove { id, peer, address, is_older },
         }
@@ -188,6 +189,7 @@ impl From<Action> for Output {
             Action::AwaitRequests { claim, ports } => Output::AwaitRequests { claim, ports },
             Action::Resize { claim, cpu_millis, limits } => Output::Resize { claim, cpu_millis, limits },
             Action::Copy { volume, order } => Output::Copy { volume, order },
+            Action::Meter { claim } => Output::Meter { claim },
             Action::ProbeLink { peer } => Output::ProbeLink { peer },
             Action::Prove { id, peer, address, is_older } => Output::Prove { id, peer, address, is_older },
             Action::Commit { commit, drafts, local } => Output::Effect(Effect::Commit { commit, drafts, local }),

@@ -76,6 +76,11 @@ impl World {
                     }
                 }
                 Action::Forget { claim } => self.machines[machine].executor.forget(claim),
+                Action::Meter { claim } => {
+                    if let Some(news) = self.news.get_mut(&machine) {
+                        news.add_claim(claim);
+                    }
+                }
 
                 // The lock group.
                 Action::Acquire { claim, need } => self.acquire(machine, claim, need),
@@ -90,7 +95,12 @@ impl World {
 
                 // Clients and operators.
                 Action::Reply { request, reply } => self.deliver_reply(machine, request, reply),
-                Action::Changed { machines, .. } => self.machines[machine].cluster_changes += u64::from(machines),
+                Action::Changed { apps, machines } => {
+                    self.machines[machine].cluster_changes += u64::from(machines);
+                    if let Some(news) = self.news.get_mut(&machine) {
+                        news.add_apps(apps);
+                    }
+                }
                 Action::Note { .. } => {}
                 Action::Report { peer, what } => self.count_bad_input(machine, peer, what),
             }

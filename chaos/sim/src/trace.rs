@@ -46,7 +46,7 @@ impl Trace {
         match action {
             Action::Copy { volume, .. } => self.mix_bytes(&volume.0),
             Action::Resize { cpu_millis, .. } => self.mix_bytes(&cpu_millis.to_le_bytes()),
-            Action::ProbeLink { .. } | Action::Prove { .. } | Action::AwaitRequests { .. } => {}
+            Action::ProbeLink { .. } | Action::Prove { .. } | Action::AwaitRequests { .. } | Action::Meter { .. } => {}
             _ if self.covers_effects => self.mix_content(action),
             _ => {}
         }

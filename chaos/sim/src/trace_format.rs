@@ -30,7 +30,7 @@ pub fn action(trace: &Trace, now_us: u64, machine: &str, action: &Action) {
         // The other messages are printed when they arrive.
         Action::Send { .. } => return,
         Action::ProbeLink { .. } | Action::Prove { .. } | Action::AwaitRequests { .. } => return,
-        Action::Copy { .. } | Action::Resize { .. } => return,
+        Action::Copy { .. } | Action::Resize { .. } | Action::Meter { .. } => return,
         Action::Commit { commit, drafts, local } => {
             let records: Vec<String> = drafts
                 .iter()

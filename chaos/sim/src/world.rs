@@ -123,6 +123,8 @@ pub struct World {
     pub(super) changes: HashMap<String, Vec<Arc<Stored>>>,
     /// The peers that each identity has asked for admission.
     pub(super) introducers: BTreeMap<PeerId, BTreeSet<PeerId>>,
+    /// The news for the history of each machine that keeps one.
+    pub news: BTreeMap<usize, rialto_protocol::model::facts::News>,
     pub counts: Counts,
     pub plant: Option<InjectedBug>,
 }
@@ -171,6 +173,7 @@ impl World {
             earlier: BTreeSet::new(),
             answers: VecDeque::new(),
             changes: HashMap::new(),
+            news: BTreeMap::new(),
             introducers: BTreeMap::new(),
             counts: Counts::default(),
             plant: None,

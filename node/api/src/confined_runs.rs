@@ -52,7 +52,7 @@ impl Lookup {
     pub fn of(method: &Method, path: &str) -> Option<Self> {
         let is_below = |prefix: &&str| path.starts_with(*prefix);
         match path {
-            "/v1/apps" | "/v1/tasks" => Some(Self::Listing),
+            "/v1/apps" | "/v1/tasks" | "/v1/history/runs" => Some(Self::Listing),
             "/v1/namespaces/{name}" => (*method == Method::DELETE).then_some(Self::Namespace),
             _ if path.starts_with("/v1/apps/{app}") => Some(Self::App),
             _ => ["/v1/tasks/{", "/v1/logs/{", "/v1/explain/{"].iter().any(is_below).then_some(Self::Task),

@@ -47,6 +47,7 @@
 //! | `certificates` | The cluster's TLS roots and the listener's certificates |
 //! | `metrics` | Metrics and service discovery for Prometheus |
 //! | `usage` | Each namespace's allocation and measured use |
+//! | `history` | The runs and the reserved hours of the last 30 days |
 //! | `dashboard` | The dashboard's files, its overview and its forecasts |
 //! | `foresee` | The request and the result of a forecast, and the child process that computes it |
 //! | `host` | What the API does for the workers |
@@ -79,6 +80,7 @@ pub mod foresee;
 mod forwarding;
 mod frameworks;
 mod hard_limits;
+mod history;
 mod host;
 mod http;
 mod images;
@@ -405,6 +407,7 @@ pub fn router_with(setup: Setup) -> Router {
             voters: state.voters.clone(),
             has_network: state.network.is_some(),
             audit: audit.clone(),
+            records: history::Records::new(state.me, enabled.operations.then_some(&state.here.data)),
             forwarding: Default::default(),
             history: Default::default(),
             recent_traffic: Default::default(),

@@ -154,13 +154,19 @@ impl Store {
 
     /// Prepares a search of some scopes. It runs without the store, so it delays no write.
     pub fn search(&self, is_meant: impl Fn(&Scope) -> bool) -> Search {
+        let meant = self.last_writes().into_iter().filter(|(segment, _)| is_meant(&segment.lane.scope));
+        Search(meant.map(|(segment, newest)| (newest, self.path(segment))).collect())
+    }
+
+    /// The files, each with the latest time at which it can have taken an entry.
+    pub fn last_writes(&self) -> Vec<(&Segment, u64)> {
         let mut files = Vec::new();
-        let mut segments = self.files.keys().filter(|segment| is_meant(&segment.lane.scope)).peekable();
+        let mut segments = self.files.keys().peekable();
         while let Some(segment) = segments.next() {
             let next = segments.peek().filter(|next| (&next.lane, next.origin) == (&segment.lane, segment.origin));
-            files.push((segment.closes().min(next.map_or(u64::MAX, |next| next.begun)), self.path(segment)));
+            files.push((segment, segment.closes().min(next.map_or(u64::MAX, |next| next.begun))));
         }
-        Search(files)
+        files
     }
 }
 

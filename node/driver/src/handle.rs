@@ -14,6 +14,7 @@ use rialto_protocol::{Brain, Now, intake};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::clock;
+use crate::news::NewsBox;
 use crate::updates::Updates;
 
 /// The round trips of one exchange with another machine: a dial, a request that may be forwarded, and retransmissions.
@@ -76,6 +77,7 @@ pub(crate) struct Readings {
     is_overloaded: AtomicBool,
     /// When the driver last began a round of its loop, in monotonic ms. It is 0 before the first.
     round_ms: AtomicU64,
+    pub(crate) news: NewsBox,
 }
 
 impl Readings {
@@ -104,6 +106,12 @@ impl Handle {
     #[doc(hidden)]
     pub fn round_trip_ms(&self) -> u64 {
         self.readings.round_trip_ms.load(Ordering::Relaxed)
+    }
+
+    /// What has changed since the history last looked.
+    #[doc(hidden)]
+    pub fn news(&self) -> &NewsBox {
+        &self.readings.news
     }
 
     /// The latest value of [`View::confines_runs`].

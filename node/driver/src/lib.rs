@@ -21,7 +21,7 @@
 //! `released` converts the released ports to the current ones.
 //!
 //! Other threads reach the brain through [`handle`], and follow it through [`updates`] and [`events`]. [`store`] keeps the
-//! ledger on disk.
+//! ledger on disk, and [`news`] feeds the history.
 
 mod changes;
 pub mod clock;
@@ -30,6 +30,7 @@ pub mod events;
 pub mod handle;
 mod inbox;
 mod liveness_log;
+pub mod news;
 mod pending;
 mod perform;
 pub mod ports;

@@ -17,7 +17,7 @@ use crate::store::Job;
 use crate::updates::Scope;
 
 /// Converts an [`Action::Changed`] into the scope that watchers must read again.
-fn scope(apps: Vec<AppId>, machines: bool) -> Scope {
+fn scope(apps: &[AppId], machines: bool) -> Scope {
     match machines {
         true => Scope::Everything,
         false => Scope::Apps(apps.iter().map(|app| qualify(&app.namespace, &app.name)).collect()),
@@ -73,6 +73,7 @@ impl Driver {
                     self.ports.tasks.stop(claim, grace_ms);
                 }
                 Action::Forget { claim } => self.ports.tasks.forget(claim),
+                Action::Meter { claim } => self.readings.news.add(|news| news.add_claim(claim)),
 
                 // The lock group.
                 Action::Acquire { claim, need } => self.ports.leases.acquire(claim, need),
@@ -87,7 +88,10 @@ impl Driver {
 
                 // Clients and operators.
                 Action::Reply { request, reply } => self.pending.answer(request, reply),
-                Action::Changed { apps, machines } => self.changes.note(scope(apps, machines)),
+                Action::Changed { apps, machines } => {
+                    self.changes.note(scope(&apps, machines));
+                    self.readings.news.add(|news| news.add_apps(apps));
+                }
                 Action::Note { note } => {
                     tracing::debug!(kind = note.what, subject = %note.subject, "{}", note.text);
                     let now = clock::now();

@@ -119,4 +119,7 @@ workers! {
     Restores "restores" "takes this machine's steps in the restores of whole apps",
     NetworkFitness "network-fitness" "tries the task network, and reports what it lacks",
     Trials "trials" "tries which containers this machine can run",
+    HistorySettings "history-settings" "follows the machines for the history of runs and hours",
+    HistoryWriter "history-writer" "writes the history of runs and hours to the disk",
+    HistoryCopies "history-copies" "copies the history to other machines, and deletes its old files",
 }

@@ -50,6 +50,7 @@ pub struct Context {
     /// Whether tasks have their own addresses.
     pub has_network: bool,
     pub audit: Arc<Audit>,
+    pub records: crate::history::Records,
     pub forwarding: forwarding::Running,
     pub history: usage::History,
     pub recent_traffic: traffic::Samples,

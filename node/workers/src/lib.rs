@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `context`, `ports` | What workers get from the peer and from the API |
 //! | `audit` | The entries of the audit log, their writer and their copies |
+//! | `history` | The files of the runs and hours of the last 30 days |
 //! | `upgrade` | This machine's part in an upgrade |
 //! | `drains` | The result of this machine's drain |
 //! | `forecast` | The standing forecast |
@@ -36,6 +37,7 @@ pub mod drills;
 mod followed_images;
 pub mod forecast;
 pub mod forwarding;
+pub mod history;
 pub mod http;
 pub mod machine_pools;
 pub mod notify;
@@ -77,6 +79,7 @@ pub fn start(context: &Arc<Context>, enabled: Enabled) {
     if enabled.operations {
         notify::start(context);
         audit::start(context);
+        history::start(context);
         upgrade::agent::start(context);
         forwarding::start(context);
         sources::start(context);

@@ -8,6 +8,7 @@
 //! | [`forecast`] | The standing forecast |
 //! | [`forwarding`] | The receivers of logs |
 //! | [`gathered`] | Responses that name the machines that did not answer |
+//! | [`history`] | The history of runs and of reserved hours |
 //! | [`logs`] | The retention and search of logs |
 //! | [`notify`] | Targets, incidents and their messages |
 //! | [`outbound`] | The addresses that a peer may connect to on behalf of a namespace |
@@ -21,6 +22,7 @@ pub mod findings;
 pub mod followed_images;
 pub mod forecast;
 pub mod gathered;
+pub mod history;
 pub mod notify;
 pub mod outbound;
 pub mod sign_in;

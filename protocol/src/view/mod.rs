@@ -29,6 +29,7 @@ mod endpoints;
 mod events;
 mod exits;
 pub mod explain;
+mod facts;
 mod failed_jobs;
 mod findings;
 mod fitness;

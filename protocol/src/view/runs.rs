@@ -270,7 +270,7 @@ impl View<'_> {
     }
 
     /// The change that has given a job this revision.
-    fn deployment(&self, document: &Document, name: &str, revision: u64) -> Submission {
+    pub(super) fn deployment(&self, document: &Document, name: &str, revision: u64) -> Submission {
         let request = document.results().requests().rev().find(|(_, request)| {
             request.targets.get(name).is_some_and(|target| target.is_revised && target.revision == Some(revision))
         });
@@ -292,7 +292,7 @@ impl View<'_> {
     }
 
     /// By the name of each requested run, who has asked for it. The name has the first digits of the change's ID.
-    fn requesters(&self, document: &Document, service: &str) -> BTreeMap<String, String> {
+    pub(super) fn requesters(&self, document: &Document, service: &str) -> BTreeMap<String, String> {
         let Some(runs) = document.runs.get(service) else { return BTreeMap::new() };
 
         let changes = self.brain.index().changes_of(&document.app).filter_map(|(owner, key)| {

@@ -287,6 +287,7 @@ impl Block {
                 | Action::Members { .. }
                 | Action::LockTraffic { .. }
                 | Action::Forget { .. }
+                | Action::Meter { .. }
                 | Action::Discard { .. }
                 | Action::Reply { .. }
                 | Action::Changed { .. }

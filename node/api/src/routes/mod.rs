@@ -9,6 +9,7 @@ mod audit;
 mod findings;
 mod forecast;
 mod forwarding;
+mod history;
 mod logs;
 mod machine_pools;
 mod notify;

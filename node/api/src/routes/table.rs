@@ -42,6 +42,7 @@ pub fn sections() -> Vec<Section> {
         super::findings::section(),
         super::forecast::section(),
         super::usage::section(),
+        super::history::section(),
         monitoring_routes(),
         super::notify::section(),
         machine_routes(),

@@ -16,7 +16,7 @@ const RETIRED_FILE: &str = "retired";
 /// Exists while a cluster's files are being archived. Contains the archive's name.
 const ARCHIVING_FILE: &str = "giving-up";
 /// The files that belong to one cluster membership. They are archived together.
-const MEMBERSHIP_FILES: [&str; 10] = [
+const MEMBERSHIP_FILES: [&str; 11] = [
     FORMAT_FILE,
     "identity.key",
     "cluster.cbor",
@@ -26,6 +26,7 @@ const MEMBERSHIP_FILES: [&str; 10] = [
     "peers.json",
     "peers.cbor",
     "audit",
+    "history",
     super::task_range::FILE,
 ];
 
@@ -113,9 +114,9 @@ impl DataDir {
         }
     }
 
-    /// Archives the identity, ledger, lock log, audit log and peer addresses, so that the machine can join another cluster.
-    /// Returns the archive's path. Images and logs stay. If this is interrupted, the next [`DataDir::take`] finishes
-    /// it.
+    /// Archives the identity, ledger, lock log, audit log, history and peer addresses, so that the machine can join
+    /// another cluster. Returns the archive's path. Images and logs stay. If this is interrupted, the next
+    /// [`DataDir::take`] finishes it.
     pub fn put_aside(&self, name: &str) -> Result<PathBuf, DataDirError> {
         let aside = archive_in(&self.path, name);
         let move_all = || {

@@ -23,6 +23,7 @@
 //! - Services that sleep: `sleep`. Other decisions from the requests of routes: [`traffic`].
 //! - Routes through the proxy: [`route`], and the syntax of their parts in `route_names`.
 //! - The replicated state of the features outside the brain: [`setting`].
+//! - What the history of runs and hours learns from the brain: `facts`.
 //! - Addresses that move between machines: [`floating`].
 //! - Pools of machines that grow and shrink: [`machine_pool`].
 //! - The network segments of a machine, and which pairs encrypt: [`place`].
@@ -60,6 +61,8 @@ pub mod disruption;
 pub mod docker_socket;
 pub mod drill;
 pub mod event_log;
+#[doc(hidden)]
+pub mod facts;
 pub mod filesystem;
 #[doc(hidden)]
 pub mod fitness;

@@ -80,6 +80,7 @@ impl World {
                 },
 
                 // These change no placement.
+                Action::Meter { .. } => {}
                 Action::Discard { .. } | Action::Changed { .. } | Action::Note { .. } | Action::Report { .. } => {}
             }
         }

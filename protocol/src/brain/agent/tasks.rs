@@ -38,7 +38,7 @@ const CHECK_OUTPUT_MAX: usize = 200;
 impl Agent {
     /// Whether the claims reflect this machine's actual tasks. After a restart they do not until the executor has
     /// reported.
-    pub(in crate::brain) fn knows_its_tasks(&self) -> bool {
+    pub(crate) fn knows_its_tasks(&self) -> bool {
         self.found || self.bidder.claims.values().all(|mine| mine.claim.state.has_ended())
     }
 
@@ -54,6 +54,9 @@ impl Agent {
         let claim = Arc::new(claim.clone());
         if is_framework {
             self.bundles.note_end(env, &claim);
+        }
+        if claim.started_at.is_some() {
+            env.cx.emit(Action::Meter { claim: claim.clone() });
         }
         env.apply_own_claim(claim.id, Some(claim.clone()));
         if env.write_confined_claim(&claim, urgency) {

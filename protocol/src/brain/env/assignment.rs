@@ -172,6 +172,11 @@ pub(in crate::brain) fn maturity_ms(machine: &Machine, wall: u64) -> i128 {
 }
 
 impl Env {
+    /// The number of peers among which the apps are divided.
+    pub(crate) fn steward_count(&self) -> usize {
+        self.assignment.eligible.len()
+    }
+
     /// Recomputes the eligible peers, and falls back to all live peers if there are none. Returns whether the set
     /// changed.
     pub(in crate::brain) fn find_eligible(&mut self) -> bool {

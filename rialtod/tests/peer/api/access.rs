@@ -100,6 +100,11 @@ const EXPECTED: &str = "
     POST   /v1/frameworks/{framework}/tasks   deployer
     DELETE /v1/frameworks/{framework}/tasks/{id} deployer
     GET    /v1/healthz                        anyone   peer
+    POST   /v1/history/copies                 cluster  peer
+    GET    /v1/history/hours                  user
+    GET    /v1/history/hours/here             user     peer
+    GET    /v1/history/runs                   viewer
+    GET    /v1/history/runs/here              viewer   peer
     POST   /v1/hooks/{scope}/{name}           anyone   peer
     GET    /v1/images                         viewer
     POST   /v1/images                         deployer
