@@ -86,7 +86,7 @@ pub use regular::visible_grammar;
 pub use rollouts::{Job, Rollout, RolloutStatus};
 pub use routes::{AcmeAccount, AcmeAction, Route, RouteConfig};
 pub use run::{Gpus, Run};
-pub use scheduling::{Advise, Explain, Forecast, ForecastAction, Foresee, Rebalance, Usage};
+pub use scheduling::{Advise, Explain, Forecast, ForecastAction, Foresee, HoursBy, Rebalance, Usage};
 pub use sign_on::{AddProvider, AddRule, SignIn, Sso, SsoRule};
 pub use snapshots::Snapshot;
 pub use sources::{Source, SourceSettings, SourceWait};

@@ -110,6 +110,7 @@ mod lab_restart;
 mod lab_restores;
 mod lab_routes;
 mod lab_run;
+mod lab_run_history;
 mod lab_singleton;
 mod lab_sites;
 mod lab_sizing;

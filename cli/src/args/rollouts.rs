@@ -2,6 +2,8 @@
 
 use clap::{Args as Group, Subcommand};
 
+use crate::human;
+
 /// Show, pause, resume or promote a rolling update.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
@@ -58,15 +60,29 @@ Examples:
   rialto job ls
   rialto job run shop.report")]
 pub enum Job {
-    /// List the scheduled services with their last result and next run.
-    #[command(alias = "list", after_help = "Examples:\n  rialto job ls\n  rialto job ls shop -o json")]
+    /// List the scheduled services with their last result and next run, or with `--since` the runs.
+    #[command(
+        alias = "list",
+        after_help = "\
+Examples:
+  rialto job ls
+  rialto job ls shop -o json
+  rialto job ls --since 7d               # the current runs, and those of the last week
+  rialto job ls --since 30d --user ada"
+    )]
     Ls {
         /// Show only this app or service.
         #[arg(value_name = "APP[.SERVICE]")]
         name: Option<String>,
-        /// Show the scheduled services of every namespace that you have access to.
+        /// Show every namespace that you have access to.
         #[arg(short = 'A', long, conflicts_with = "name")]
         all_namespaces: bool,
+        /// List the current runs, and those that ended from this time on: an age such as `7d`, RFC 3339 or Unix seconds.
+        #[arg(long, value_name = "TIME", value_parser = human::moment)]
+        since: Option<human::Moment>,
+        /// Show only this user's runs.
+        #[arg(long, value_name = "NAME", requires = "since")]
+        user: Option<String>,
     },
     /// Run a batch or scheduled service once, now.
     #[command(name = "run", alias = "dispatch", after_help = "Example:\n  rialto job run shop.report --wait")]

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{ArgAction, Args as Group, Subcommand};
+use clap::{ArgAction, Args as Group, Subcommand, ValueEnum};
 
 /// Show each namespace's allocation, measured use, quota and share.
 #[derive(Debug, Group)]
@@ -11,11 +11,26 @@ Examples:
   rialto usage                    # every namespace that you may see
   rialto usage --namespace lab
   rialto usage -o json
+  rialto usage --since 30d --by user
 
 ALLOCATED is what the tasks have reserved, and USED is what their machines measure. SHARE is the
 allocation as a part of the cluster; * marks the dominant share. Machines that give no measurement
 are named on stderr.")]
-pub struct Usage {}
+pub struct Usage {
+    /// Show the reserved CPU, memory and GPU hours from this time on: an age such as `30d`, RFC 3339 or Unix seconds.
+    #[arg(long, value_name = "TIME", value_parser = crate::human::moment)]
+    pub since: Option<crate::human::Moment>,
+    /// Sum the hours of each user or of each namespace [default: each user in each namespace].
+    #[arg(long, value_enum, requires = "since")]
+    pub by: Option<HoursBy>,
+}
+
+/// How `rialto usage` groups hours.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum HoursBy {
+    User,
+    Namespace,
+}
 
 /// Recommend reservations from measured use.
 #[derive(Debug, Group)]

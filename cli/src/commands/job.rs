@@ -21,7 +21,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub async fn job(client: &Client, out: Output, job: Job) -> Result<Exit, Failure> {
     match job {
-        Job::Ls { name, all_namespaces } => {
+        Job::Ls { name, all_namespaces, since: Some(since), user } => {
+            super::past::runs(client, out, name.as_deref(), all_namespaces, since, user).await.map(|()| Exit::Done)
+        }
+        Job::Ls { name, all_namespaces, .. } => {
             schedules::list(client, out, name.as_deref(), all_namespaces).await.map(|()| Exit::Done)
         }
         Job::Dispatch(dispatch) => run_now(client, out, dispatch).await,

@@ -48,6 +48,7 @@ mod logs;
 mod machine;
 mod namespace;
 mod notify;
+mod past;
 mod plan;
 mod pool;
 mod port;
@@ -190,7 +191,10 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
             })
             .await?
         }
-        CliCommand::Usage(_) => usage::usage(&client, out).await?,
+        CliCommand::Usage(asked) => match asked.since {
+            Some(since) => past::hours(&client, out, since, asked.by).await?,
+            None => usage::usage(&client, out).await?,
+        },
         CliCommand::Advise(advise) => advise::advise(&client, out, advise).await?,
         CliCommand::Explain(explain) => explain::explain(&client, out, explain).await?,
         CliCommand::Foresee(foresee) => foresee::foresee(&client, out, foresee).await?,

@@ -3,11 +3,12 @@
 use rialto_client::Client;
 use rialto_protocol::api::{ErrorCode, ScheduleRow};
 
+use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::human;
 use crate::listing::{self, Listing};
 use crate::name::Name;
-use crate::output::{Output, one_line};
+use crate::output::{Output, one_line, report};
 
 pub async fn list(client: &Client, out: Output, name: Option<&str>, all_namespaces: bool) -> Result<(), Failure> {
     let name = name.map(Name::of);
@@ -28,7 +29,13 @@ pub async fn list(client: &Client, out: Output, name: Option<&str>, all_namespac
         listing.add(namespace.as_deref(), rows, cells);
     }
     let header = ["JOB", "SCHEDULE", "RUNNING", "LAST RUN", "RESULT", "NEXT RUN"];
-    listing.print(out, &header, &[], "no schedules; add `x-rialto.schedule` to a service")
+    listing.print(out, &header, &[], "no schedules; add `x-rialto.schedule` to a service")?;
+
+    // Most who type this command look for their runs.
+    if out.format == Format::Table {
+        report("list the current and earlier runs with `rialto job ls --since 7d`");
+    }
+    Ok(())
 }
 
 fn cells(row: &ScheduleRow) -> Vec<String> {

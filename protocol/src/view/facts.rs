@@ -160,7 +160,8 @@ impl View<'_> {
         let changes = self.brain.index().changes_of(app);
 
         // A change that this peer has only just written has no record yet.
-        let stamps = changes.map(|(owner, key)| self.brain.state().record(owner, key).map_or(self.now.wall, |record| record.stamp));
+        let stamps = changes
+            .map(|(owner, key)| self.brain.state().record(owner, key).map_or(self.now.wall, |record| record.stamp));
         stamps.max().unwrap_or(0)
     }
 }

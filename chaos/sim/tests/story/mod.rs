@@ -1,5 +1,6 @@
 //! The test modules, one for each area of the brain's behaviour.
 
+mod accounting;
 mod app_restores;
 mod autoscale;
 mod awards;

@@ -103,7 +103,12 @@ impl Records {
 }
 
 /// Removes the lines that it has written from `lines`.
-fn write_lanes<T: Serialize>(store: &mut Store, class: Class, lines: &mut BTreeMap<Owner, Vec<T>>, now: u64) -> io::Result<()> {
+fn write_lanes<T: Serialize>(
+    store: &mut Store,
+    class: Class,
+    lines: &mut BTreeMap<Owner, Vec<T>>,
+    now: u64,
+) -> io::Result<()> {
     let mut result = Ok(());
     for (owner, lines) in lines {
         let written = store.write_lines(&Lane::new(Scope(Some(owner.clone())), class), lines, now);

@@ -78,7 +78,8 @@ impl Search {
         let mut gaps: BTreeSet<String> = self.losses(Class::Hours, since, &is_meant).into_iter().collect();
         let mut own = Totals::default();
         let mut copies = Vec::new();
-        for (file, owner) in self.files_of(Class::Hours).filter(|(file, owner)| file.newest >= since && is_meant(owner)) {
+        for (file, owner) in self.files_of(Class::Hours).filter(|(file, owner)| file.newest >= since && is_meant(owner))
+        {
             let origin = file.segment.origin;
             if origin == self.me {
                 file.add_charges(&owner.0, since, &mut own, &mut gaps);
@@ -86,7 +87,12 @@ impl Search {
                 let mut totals = Totals::default();
                 file.add_charges(&owner.0, since, &mut totals, &mut gaps);
                 let name = file.segment.to_string();
-                copies.push(CopiedHours { origin: origin.hex(), file: name, length: file.length, rows: totals.into_rows() });
+                copies.push(CopiedHours {
+                    origin: origin.hex(),
+                    file: name,
+                    length: file.length,
+                    rows: totals.into_rows(),
+                });
             }
         }
 

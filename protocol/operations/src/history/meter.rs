@@ -81,7 +81,8 @@ impl Meter {
         }
 
         // A restart takes the end of the last line for that of all.
-        let mut charges: Vec<(Owner, Charge)> = charges.into_iter().map(|(key, charge)| (key.0.clone(), charge)).collect();
+        let mut charges: Vec<(Owner, Charge)> =
+            charges.into_iter().map(|(key, charge)| (key.0.clone(), charge)).collect();
         charges.sort_by_key(|(_, charge)| charge.to);
         charges
     }

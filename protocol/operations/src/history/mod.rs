@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     hours::{CopiedHours, MachineHours, Totals, merge_hours},
     lines::{Charge, Line, Parsed},
-    recorder::{Batch, HOURS_INTERVAL_MS, Recorder},
+    recorder::{Batch, Recorder},
     runs::{MachineRuns, RunSelection},
 };
 

@@ -15,7 +15,7 @@ const RUNS_DELAY_MS: u64 = 5_000;
 /// The time from a task's start or end to the next charges.
 const HOURS_DELAY_MS: u64 = 30_000;
 /// The interval of the charges while tasks run. A power failure loses at most this much of their time.
-pub const HOURS_INTERVAL_MS: u64 = 300_000;
+const HOURS_INTERVAL_MS: u64 = 300_000;
 /// The maximum number of lines that wait for the disk.
 const LINES_MAX: usize = 50_000;
 

@@ -88,7 +88,8 @@ impl RunWatch {
             let before = self.watched.remove(&app).unwrap_or_default();
             if let Some(found) = view.stewarded_runs(&app) {
                 let owner = found.owner.clone();
-                facts.extend(self.compare(app, before, found, now).into_iter().map(|run| Fact::Run(owner.clone(), run)));
+                facts
+                    .extend(self.compare(app, before, found, now).into_iter().map(|run| Fact::Run(owner.clone(), run)));
             }
         }
         facts
