@@ -11,6 +11,7 @@
 //! - [`cron`] and [`mod@array`]: schedules and job arrays. `overlap`: requested runs of a schedule.
 //!   `last_run`: the result of a schedule's latest run.
 //! - `run`: the state and the result of a job's run.
+//! - `pipeline`: the jobs that a schedule runs after its own.
 //! - `backups`: when the backup of a volume is due, retried or overdue.
 //! - [`repository`]: which backup is the latest, which ones go, and what a check reads.
 //! - `certificates`: the time, the challenge and the machine of the next order for a certificate.
@@ -18,7 +19,8 @@
 //! - [`floating`]: when a machine takes, keeps or gives up a floating address.
 //! - [`snapshots`]: when a volume gets its next snapshot, and which ones go.
 //! - [`global`] and `gang`: one task per machine, and all-or-nothing placement. `rounds`: gangs that restart together.
-//! - `reopen`: the outcomes that no longer count after a change of the restart policy.
+//! - `reopen`: the outcomes that no longer count after a change of the restart policy. `retry`: those that a user
+//!   has withdrawn.
 //! - [`graph`]: dependencies between services. `ordered`: the order in which replicas start.
 
 pub mod array;
@@ -37,11 +39,13 @@ pub(crate) mod judge;
 pub(crate) mod last_run;
 pub(crate) mod ordered;
 pub(crate) mod overlap;
+pub(crate) mod pipeline;
 pub(crate) mod readiness;
 pub mod reconcile;
 mod reopen;
 pub mod repository;
 pub(crate) mod resize;
+pub(crate) mod retry;
 pub mod rollout;
 mod rounds;
 pub(crate) mod run;

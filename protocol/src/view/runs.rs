@@ -30,7 +30,7 @@ impl View<'_> {
         let mut runs = Vec::new();
         for (_, document) in self.living_of(app).filter(|(app, _)| !app.is_framework()) {
             for (name, service) in &document.spec.services {
-                runs.extend(self.runs_of(document, name, service));
+                runs.extend(self.whole_runs_of(document, name, service));
             }
         }
         runs
@@ -54,7 +54,11 @@ impl View<'_> {
         let Some((_, document)) = found else { return Vec::new() };
 
         let jobs = document.spec.services.iter().filter(|(name, _)| service.is_none_or(|only| only == name.as_str()));
-        let runs = jobs.flat_map(|(name, spec)| self.runs_of(document, name, spec));
+        let runs = jobs.flat_map(|(name, spec)| match service.and(spec.first_step()) {
+            // The name of a later step means its part in the runs of its pipeline.
+            Some(_) => self.runs_of(document, name, spec),
+            None => self.whole_runs_of(document, name, spec),
+        });
         let narrow = |run: JobRun| match last {
             Some(slot) if run.run.as_deref() != Some(slot) => only_task(run, slot),
             _ => Some(run),
@@ -77,8 +81,9 @@ impl View<'_> {
 
         let mut slots: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for run in runs {
-            let unfinished = run.tasks.into_iter().filter(|task| !task.state.has_ended());
-            slots.entry(run.service).or_default().extend(unfinished.map(|task| task.slot));
+            for task in run.tasks.into_iter().filter(|task| !task.state.has_ended()) {
+                slots.entry(task.service().to_string()).or_default().push(task.slot);
+            }
         }
         Some(slots)
     }
@@ -101,7 +106,7 @@ impl View<'_> {
     }
 
     /// The runs of one service, oldest first.
-    fn runs_of(&self, document: &Document, name: &str, spec: &ServiceSpec) -> Vec<JobRun> {
+    pub(super) fn runs_of(&self, document: &Document, name: &str, spec: &ServiceSpec) -> Vec<JobRun> {
         let is_job = (spec.is_batch() || document.spec.single_run) && spec.sidecar_of().is_none();
         if !is_job && !document.runs.contains_key(name) {
             return Vec::new();
@@ -237,7 +242,7 @@ impl View<'_> {
         TaskCounts::of(own.map(|slot| job.task(slot, !is_stopped).state))
     }
 
-    fn job_task(&self, task: String, (index, slot): (u32, String), verdict: &Verdict<'_>) -> JobTask {
+    pub(super) fn job_task(&self, task: String, (index, slot): (u32, String), verdict: &Verdict<'_>) -> JobTask {
         let Verdict { state, outcome, claim: entry, started_at } = *verdict;
         let claim = entry.map(|entry| &*entry.claim);
 
@@ -354,7 +359,11 @@ fn scheduled_runs(job: &Job<'_>, wanted: &BTreeSet<&str>) -> Members {
     // Machines drop the claims of an old run one by one. The rest shows a result only if one of them is no success.
     members.retain(|run, slots| {
         let size = run.as_deref().and_then(|run| sizes.get(run)).copied().unwrap_or(0);
-        let is_telling = |slot: &str| wanted.contains(slot) || job.task(slot, false).state != JobState::Succeeded;
+        // The claims of failed tasks stay, so the outcome of a retry completes the picture.
+        let was_retried = |slot: &str| job.outcomes.is_some_and(|outcomes| outcomes.contains_key(slot));
+        let is_telling = |slot: &str| {
+            wanted.contains(slot) || was_retried(slot) || job.task(slot, false).state != JobState::Succeeded
+        };
         let is_due = || array::slots(run.as_deref(), size).any(|slot| wanted.contains(slot.as_str()));
         slots.len() >= size as usize || slots.iter().any(|(_, slot)| is_telling(slot)) || is_due()
     });
@@ -362,7 +371,7 @@ fn scheduled_runs(job: &Job<'_>, wanted: &BTreeSet<&str>) -> Members {
 }
 
 /// Derives a run's state, times and cause from its tasks.
-fn sum_up(run: &mut JobRun) {
+pub(super) fn sum_up(run: &mut JobRun) {
     run.counts = TaskCounts::of(run.tasks.iter().map(|task| task.state));
     run.state = state_of(run.counts);
     run.started_at_ms = run.tasks.iter().filter_map(|task| task.started_at_ms).min();
@@ -381,7 +390,7 @@ fn sum_up(run: &mut JobRun) {
 
 /// Reduces a run to the task in `slot`, if it has that task.
 fn only_task(mut run: JobRun, slot: &str) -> Option<JobRun> {
-    run.tasks.retain(|task| task.slot == slot);
+    run.tasks.retain(|task| task.slot == slot && task.service() == run.service);
     run.name = run.tasks.first()?.task.clone();
     sum_up(&mut run);
     Some(run)

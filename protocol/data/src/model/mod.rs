@@ -14,6 +14,7 @@
 //! - Reservations that follow the measured use: [`auto_resources`].
 //! - Which services are servers, and which are jobs: `server`.
 //! - The states of a job's run: [`job_state`]. The outcomes that cancel its tasks: `cancellation`.
+//! - The revision of a job whose limits change: `kept_revision`.
 //! - Disruption budgets: [`disruption`]. Sidecars and steps before a task: [`sidecar`].
 //! - Options that the closed types cannot hold: [`options`].
 //! - The volumes on a machine's disks: [`volume_scan`]. The bind mounts that hold data: `host_data`.
@@ -81,6 +82,7 @@ mod host_data;
 pub mod host_namespace;
 pub mod images;
 pub mod job_state;
+mod kept_revision;
 pub mod kind;
 pub mod lease;
 pub mod limits;
@@ -94,6 +96,7 @@ pub mod network;
 pub mod one_off;
 pub mod options;
 pub(crate) mod outcome;
+mod pipeline;
 pub mod place;
 pub mod placement;
 pub mod policy;

@@ -79,6 +79,23 @@ pub struct ServiceOptions {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(skip)]
     pub(crate) job: bool,
+    /// Marks a later step of a pipeline, and names the first. The parser and the admission set it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) first_step: Option<String>,
+    /// When that step joined its pipeline, in ms since the Unix epoch.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub(crate) joined_at: u64,
+    /// The revision that a job has kept through a change of its limits. The peer that admits a deploy sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) kept_revision: Option<String>,
+    /// Marks a single run that no client follows. The peer that accepts the run sets it.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    #[doc(hidden)]
+    pub detached: bool,
 }
 
 /// Limits the output that a machine keeps of each task.
