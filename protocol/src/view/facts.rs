@@ -120,7 +120,8 @@ impl View<'_> {
     /// The runs of an app, without those that a peer starts for itself.
     fn users_runs(&self, document: &Document) -> Vec<JobRun> {
         let services = document.spec.services.iter().filter(|(_, spec)| !spec.is_system_task());
-        let mut runs: Vec<JobRun> = services.flat_map(|(name, spec)| self.runs_of(document, name, spec)).collect();
+        let mut runs: Vec<JobRun> =
+            services.flat_map(|(name, spec)| self.whole_runs_of(document, name, spec)).collect();
 
         // The times of a removed schedule still come due, but they are no runs.
         if document.deleted {
