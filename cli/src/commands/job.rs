@@ -23,7 +23,10 @@ pub async fn job(client: &Client, out: Output, job: Job) -> Result<Exit, Failure
     match job {
         Job::Fetch(fetch) => super::fetch::fetch(client, out, &fetch.name, fetch.dir).await,
         Job::Discard { name } => super::fetch::discard(client, out, &name).await,
-        Job::Ls { name, all_namespaces } => {
+        Job::Ls { name, all_namespaces, since: Some(since), user } => {
+            super::past::runs(client, out, name.as_deref(), all_namespaces, since, user).await.map(|()| Exit::Done)
+        }
+        Job::Ls { name, all_namespaces, .. } => {
             schedules::list(client, out, name.as_deref(), all_namespaces).await.map(|()| Exit::Done)
         }
         Job::Dispatch(dispatch) => run_now(client, out, dispatch).await,
