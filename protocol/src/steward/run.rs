@@ -119,6 +119,7 @@ impl<'a> Job<'a> {
     /// run. There are no slots if the job was deployed without replicas, and so has never been asked to run.
     pub(crate) fn find_stopped_run(&mut self, name: &str, changes: &ResultLog) -> Vec<String> {
         let mut was_stopped = false;
+        let mut is_empty_definition = false;
         let mut size = None;
         for (_, request) in changes.requests().rev() {
             let Some(target) = request.targets.get(name) else { continue };
@@ -127,10 +128,19 @@ impl<'a> Job<'a> {
                 size = Some(target.replicas);
                 break;
             }
-            if target.is_revised && request.kind == "deploy" {
+
+            // An earlier job of this name was removed, and its run does not count.
+            if target.revision.is_none() {
                 return Vec::new();
             }
+
+            // A deploy that changes the job is a stop too, unless no earlier change has asked for tasks.
+            let is_definition = target.is_revised && request.kind == "deploy";
+            is_empty_definition |= is_definition;
             was_stopped |= target.is_scaled;
+        }
+        if size.is_none() && is_empty_definition {
+            return Vec::new();
         }
 
         if let Some(size) = size.filter(|_| self.spec.mode == Mode::Replicated) {

@@ -135,6 +135,18 @@ fn a_job_that_is_deployed_without_tasks_has_no_run_to_wait_for() {
 }
 
 #[test]
+fn a_deploy_that_changes_a_job_and_takes_its_tasks_away_is_a_stop() {
+    let mut etl = Etl::pipeline(job(1), 1);
+    let mut spec = AppSpec::clone(&etl.cluster.view(0).app_spec("etl").unwrap());
+    spec.services.insert("extract".into(), ServiceSpec { image: "other".into(), ..job(0) });
+    etl.cluster.ask(Request::Deploy { change: ChangeId([99; 16]), author: "ada".into(), app: "etl".into(), spec });
+    etl.cluster.run(5_000);
+
+    assert_eq!(etl.named("etl.extract").state, JobState::Cancelled);
+    assert!(!etl.has_started("load"));
+}
+
+#[test]
 fn a_cancelled_task_ends_alone_and_is_not_retried() {
     let mut etl = Etl::pipeline(ServiceSpec { restart: Restart::OnFailure, ..job(3) }, 2);
     etl.cancel("etl.extract.2");
