@@ -89,6 +89,39 @@ impl View<'_> {
         Some(slots)
     }
 
+    /// The services of an app that cannot start before a user acts on a stopped job, each with that job.
+    pub fn stopped_dependencies(&self, app: &str) -> BTreeMap<String, String> {
+        let mut found: BTreeMap<String, String> = BTreeMap::new();
+        let Some((_, document)) = self.living_of(Some(app)).next() else { return found };
+        let services = &document.spec.services;
+
+        // Each entry has a service that others wait for in vain, and the job that is to blame.
+        let mut open: Vec<(&String, &String)> = Vec::new();
+        for (name, spec) in services.iter().filter(|(_, spec)| spec.replicas == 0 && spec.schedule.is_none()) {
+            let is_awaited = services.values().any(|other| other.replicas > 0 && other.depends_on.contains_key(name));
+            let counts = (is_awaited && spec.is_batch()).then(|| self.own_counts(document, name, spec));
+            if counts.is_some_and(|counts| counts.failed + counts.cancelled > 0) {
+                open.push((name, name));
+            }
+        }
+
+        let mut conditions = BTreeMap::new();
+        while let Some((other, job)) = open.pop() {
+            for (name, spec) in services.iter().filter(|(_, spec)| spec.replicas > 0 && spec.schedule.is_none()) {
+                let Some(condition) = spec.depends_on.get(other) else { continue };
+                let is_unmet = other != job || *condition == Condition::ServiceCompletedSuccessfully;
+                if is_unmet
+                    && !found.contains_key(name)
+                    && steward::blocking_dependency(&self.brain.env, document, name, &mut conditions).is_some()
+                {
+                    found.insert(name.clone(), job.clone());
+                    open.push((name, job));
+                }
+            }
+        }
+        found
+    }
+
     /// The latest runs that have failed or cancelled tasks, without their tasks. Schedules are left out.
     pub(super) fn unsuccessful_runs(&self) -> Vec<JobRun> {
         let mut runs = Vec::new();

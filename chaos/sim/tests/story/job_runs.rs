@@ -90,8 +90,10 @@ fn a_stopped_array_is_cancelled_and_releases_nothing_until_it_is_started_and_suc
     let run = etl.named("etl.extract");
     assert_eq!((run.state, run.counts.to_string().as_str()), (JobState::Cancelled, "1 succeeded, 1 cancelled"));
     assert!(etl.named("etl.load").blocked && !etl.has_started("load"));
+    assert_eq!(etl.cluster.view(1).stopped_dependencies("etl")["load"], "extract");
 
     etl.act(ServiceAction::Start { service: only("extract") });
+    assert!(etl.cluster.view(1).stopped_dependencies("etl").is_empty());
     etl.finish_running_tasks();
     assert_eq!(etl.named("etl.extract").state, JobState::Succeeded);
     assert!(etl.has_started("load"));

@@ -382,7 +382,8 @@ fn wait_outcome(seen: &AppSnapshot, target: &Target, service: Option<&str>, unti
     };
     if !is_reached {
         let claims = seen.claims.iter().map(|claim| &claim.row);
-        return blocked(app, service, &seen.rows, claims).map(WaitOutcome::Blocked);
+        let stopped = crate::tasks::blocked::by_stop(target.app(), service, &seen.stopped_dependencies);
+        return stopped.or_else(|| blocked(app, service, &seen.rows, claims)).map(WaitOutcome::Blocked);
     }
 
     let unreachable = seen.claims.iter().filter(|claim| !claim.reachable && !has_ended(&claim.row));

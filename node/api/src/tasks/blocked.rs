@@ -1,4 +1,4 @@
-//! Finds a service that cannot start because a job that it depends on has failed for good.
+//! Finds a service that cannot start because a job that it depends on has failed for good, or was stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,14 +44,24 @@ pub fn blocked<'a>(
     None
 }
 
+/// Like [`blocked`], for the services that wait for a stopped job. `waiting` has each of them with that job.
+pub fn by_stop(app: &str, only: Option<&str>, waiting: &BTreeMap<String, String>) -> Option<Problem> {
+    let (service, job) = waiting.iter().find(|(service, _)| only.is_none_or(|only| only == service.as_str()))?;
+
+    let message = format!("{app}.{service} cannot start, because the job {app}.{job} was stopped without a success");
+    let hint = format!("resume it with `rialto start {app}.{job}`, deploy it with replicas, or remove the dependency");
+    Some(Problem::new(ErrorCode::Unplaceable, message).at(FAILED_DEPENDENCY).hint(hint))
+}
+
 fn problem(service: &str, job: &TaskRow) -> Problem {
     let TaskRow { app, task, .. } = job;
+    let verb = if job.state == "stopped" { "was stopped" } else { "has failed" };
     let end = match (job.exit_code, &job.reason) {
         (_, Some(reason)) if job.state == "stopped" => reason.clone(),
         (Some(code), _) => format!("it exited with code {code}"),
         (None, reason) => reason.clone().unwrap_or_else(|| "it did not finish".into()),
     };
-    let message = format!("{app}.{service} cannot start, because the job {task} has failed: {end}");
+    let message = format!("{app}.{service} cannot start, because the job {task} {verb}: {end}");
     Problem::new(ErrorCode::Unplaceable, message).at(FAILED_DEPENDENCY).hint(format!(
         "see `rialto logs {task}`; the job runs again when it changes, or after `rialto restart {app}.{0}`; \
          `rialto job retry {app}.{0}` repeats only its failed tasks",

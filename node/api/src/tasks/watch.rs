@@ -42,6 +42,8 @@ pub struct AppSnapshot {
     pub claims: Vec<ClaimAt>,
     /// The claims of a single run that have ended without any output.
     pub silent: Vec<ClaimId>,
+    /// The services that wait for the success of a stopped job, each with that job.
+    pub stopped_dependencies: BTreeMap<String, String>,
     /// Whether the name is that of an open framework, which may add tasks at any time.
     pub is_framework: bool,
     /// The snapshot's sequence number.
@@ -80,7 +82,11 @@ impl AppSnapshot {
                 claims.iter().map(|claim| &claim.row.claim).zip(0..).collect();
             rows.sort_by_cached_key(|row| places.get(&row.claim).copied().unwrap_or(usize::MAX));
         }
-        Self { app, rows, claims, silent, is_framework, at }
+
+        let has_stopped_service = app.as_ref().is_some_and(|spec| spec.services.values().any(|one| one.replicas == 0));
+        let stopped_dependencies =
+            if has_stopped_service { view.stopped_dependencies(app_of(name)) } else { BTreeMap::new() };
+        Self { app, rows, claims, silent, stopped_dependencies, is_framework, at }
     }
 }
 
