@@ -14,11 +14,23 @@ pub(super) fn with_kept_revisions(env: &Env, app: &AppId, mut spec: AppSpec, war
     for (name, service) in &mut spec.services {
         service.inherit_revision(document.and_then(|document| document.spec.services.get(name)));
     }
-    let Some(document) = document else { return spec };
+    keep(env, app, spec, false, warnings)
+}
+
+/// The same for a rollback. A job whose restored spec has the present revision stays as it was stored.
+pub(super) fn for_rollback(env: &Env, app: &AppId, spec: AppSpec, warnings: &mut Vec<String>) -> AppSpec {
+    keep(env, app, spec, true, warnings)
+}
+
+fn keep(env: &Env, app: &AppId, mut spec: AppSpec, is_rollback: bool, warnings: &mut Vec<String>) -> AppSpec {
+    let Some(document) = env.state.documents().get(app) else { return spec };
 
     for (name, deployed) in document.spec.services.iter().filter(|(_, deployed)| deployed.is_batch()) {
         let Some(service) = spec.services.get(name) else { continue };
         if !service.is_batch() || !service.changes_only_limits(deployed) {
+            continue;
+        }
+        if is_rollback && service.revision() == deployed.revision() {
             continue;
         }
 

@@ -207,6 +207,8 @@ impl Requests {
             spec = edits::with_changed_secrets(env, &app, spec);
             spec = with_digests(env, &app, spec);
             spec = limits::with_kept_revisions(env, &app, spec, &mut warnings);
+        } else {
+            spec = limits::for_rollback(env, &app, spec, &mut warnings);
         }
 
         let spec = with_times(env, &app, spec);
