@@ -100,7 +100,9 @@ pub async fn compare(
     let mut found = match client.app(app).await {
         Ok(answer) => {
             spec.keep_sizes(Some(&answer.data.spec));
-            let mut found = plan::plan(app, Some(&answer.data.spec), spec);
+            let keeps_revisions = !plan::has_changed_limits(&answer.data.spec, spec)
+                || admission::keeps_revisions(client, app, spec).await?;
+            let mut found = plan::plan_in_cluster(app, Some(&answer.data.spec), spec, keeps_revisions);
             found.notes.extend(conflict_remark(app, answer.data.conflicts.len()));
             updated = secrets::updated(client, &mut found, secrets).await?;
             secrets::add_to_plan(client, &mut found, (&answer.data.spec, &selected.part_of(spec)), &updated).await?;

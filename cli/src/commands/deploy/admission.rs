@@ -69,6 +69,17 @@ pub async fn for_plan(
     }))
 }
 
+/// Whether the cluster lets a job keep its finished tasks when its limits change. A viewer may not ask, and then gets
+/// the answer of an upgraded cluster.
+pub async fn keeps_revisions(client: &Client, app: &str, spec: &AppSpec) -> Result<bool, Error> {
+    let mut body = DeployCheckBody::default();
+    body.spec = spec.clone();
+    match ask(client, app, &body).await {
+        Err(error) if error.code() == Some(ErrorCode::Denied) => Ok(true),
+        found => found.map(|found| found.keeps_revisions),
+    }
+}
+
 async fn ask(client: &Client, app: &str, body: &DeployCheckBody) -> Result<DeployCheck, Error> {
     match client.check_deploy(app, body).await {
         // A peer of protocol 3 lacks the route.

@@ -12,6 +12,7 @@ use rialto_protocol::api::{Changed, DeployBody, DeployCheck, DeployCheckBody, En
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::{Request, ServiceAction};
 use rialto_protocol::model::AppSpec;
+use rialto_protocol::wire::PROTOCOL_V6;
 use tracing::Instrument;
 
 use super::validate::{check_app_name, check_spec};
@@ -51,6 +52,7 @@ pub async fn check(
     let DeployCheckBody { mut spec, secrets, seeded, built, shipped, services, .. } = body;
     let sizes = secrets.into_iter().map(|(name, bytes)| (name, bytes as usize)).collect();
     let mut found = DeployCheck::default();
+    found.keeps_revisions = api.read(|view| view.all_support(PROTOCOL_V6)).await?;
     let checked = api.check_deploy(&app, &spec, sizes, seeded).await;
     match checked.and(api.check_room(shipped).await) {
         Err(problem) if problem.body().code == ErrorCode::Busy => return Err(problem),

@@ -23,6 +23,7 @@ use rialto_node_base::pool::Permit;
 use rialto_protocol::api::plan::{self, WordedPlan};
 use rialto_protocol::api::{CHANGE_PATTERN, Changed, DeployBody, Envelope, ErrorCode, conflict_remark};
 use rialto_protocol::compose;
+use rialto_protocol::wire::PROTOCOL_V6;
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -236,7 +237,9 @@ pub async fn compare(api: &Shared, loaded: &LoadedApp, report: &mut Report) -> R
     }
     let (app, mut spec) = (&loaded.app, loaded.spec.clone());
     spec.keep_sizes(deployed.as_ref().map(|deployed| &deployed.spec));
-    let mut found = plan::plan(app, deployed.as_ref().map(|deployed| &deployed.spec), &spec);
+    let keeps_revisions = api.read(|view| view.all_support(PROTOCOL_V6)).await?;
+    let mut found =
+        plan::plan_in_cluster(app, deployed.as_ref().map(|deployed| &deployed.spec), &spec, keeps_revisions);
     let mut updated = Vec::new();
     for (name, value) in &loaded.secrets {
         let is_updated = match api.secrets.read(secrets::stored_name(api, name)?).await {

@@ -39,6 +39,9 @@ pub struct DeployCheck {
     pub refusal: Option<ErrorBody>,
     /// The error that a wait would get after the deploy, because no known machine could run a service.
     pub unplaceable: Option<ErrorBody>,
+    /// Whether a job whose limits change keeps its finished tasks. Every member must support that.
+    #[serde(default)]
+    pub keeps_revisions: bool,
 }
 
 /// The body of `POST /v1/apps/{app}/deploy`.

@@ -30,6 +30,8 @@ use crate::model::{AppSpec, Mode, Sequence, ServiceSpec, template};
 pub use anonymous::image_volume_note;
 #[doc(hidden)]
 pub use left_data::{data_notes, image_data_notes};
+#[doc(hidden)]
+pub use limits::has_changed_limits;
 pub use projects::{NAME_THE_APP, other_project};
 #[doc(hidden)]
 pub use survival::CROSSING_COST;
@@ -111,6 +113,12 @@ impl Plan {
 /// Compares an app's current spec with a new one. Values that the peer adds at deploy time, such as addresses and
 /// digests, do not count as changes.
 pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
+    plan_in_cluster(app, now, then, true)
+}
+
+/// Like [`plan()`]. `keeps_revisions` is false if older members make a job run again for a changed limit.
+#[doc(hidden)]
+pub fn plan_in_cluster(app: &str, now: Option<&AppSpec>, then: &AppSpec, keeps_revisions: bool) -> Plan {
     let then = &then.clone().with_pipelines();
     let nothing = BTreeMap::new();
     let before = now.map_or(&nothing, |spec| &spec.services);
@@ -135,7 +143,7 @@ pub fn plan(app: &str, now: Option<&AppSpec>, then: &AppSpec) -> Plan {
 
     let mut plan = Plan { app: app.into(), is_new: now.is_none(), services: services.collect(), notes };
     if let Some(now) = now {
-        plan.add_changed_limits(now, then);
+        plan.add_changed_limits(now, then, keeps_revisions);
         plan.add_later_restarts(now, then);
     }
     plan

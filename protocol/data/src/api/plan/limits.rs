@@ -3,13 +3,29 @@
 use super::{Plan, as_stored};
 use crate::model::AppSpec;
 
+/// Whether any job changes only its limits. The plan then depends on the versions of the cluster's members.
+pub fn has_changed_limits(now: &AppSpec, then: &AppSpec) -> bool {
+    then.services.keys().any(|name| changes_only_limits(name, now, then))
+}
+
+fn changes_only_limits(name: &str, now: &AppSpec, then: &AppSpec) -> bool {
+    let Some((old, new)) = now.services.get(name).zip(then.services.get(name)) else { return false };
+    let is_job = old.is_batch() && then.is_job(name);
+    is_job && new.restarts <= old.restarts && as_stored(new, Some(old)).changes_only_limits(old)
+}
+
 impl Plan {
-    pub(super) fn add_changed_limits(&mut self, now: &AppSpec, then: &AppSpec) {
+    pub(super) fn add_changed_limits(&mut self, now: &AppSpec, then: &AppSpec, keeps_revisions: bool) {
         for plan in &mut self.services {
             let name = &plan.service;
-            let Some((old, new)) = now.services.get(name).zip(then.services.get(name)) else { continue };
-            let is_job = old.is_batch() && then.is_job(name);
-            if !is_job || new.restarts > old.restarts || !as_stored(new, Some(old)).changes_only_limits(old) {
+            let Some(new) = then.services.get(name).filter(|_| changes_only_limits(name, now, then)) else { continue };
+            if !keeps_revisions {
+                if new.schedule.is_none() {
+                    self.notes.push(format!(
+                        "all tasks of {name} run again; once every machine is upgraded, a changed limit repeats only \
+                         the failed ones"
+                    ));
+                }
                 continue;
             }
 
@@ -34,7 +50,7 @@ impl Plan {
 
 #[cfg(test)]
 mod tests {
-    use super::super::plan;
+    use super::super::{plan, plan_in_cluster};
     use super::*;
     use crate::model::{Batch, Restart, ServiceSpec};
 
@@ -52,6 +68,16 @@ mod tests {
             assert_eq!(found.services[0].restarts, restarts);
             assert_eq!(found.notes.iter().any(|note| note.contains("only limits of main")), restarts == 0);
         }
+    }
+
+    #[test]
+    fn beside_older_members_a_changed_limit_restarts_all_tasks() {
+        let (now, then) = (sweep("etl:1", 1_000), sweep("etl:1", 2_000));
+        assert!(has_changed_limits(&now, &then) && !has_changed_limits(&now, &now));
+
+        let found = plan_in_cluster("sweep", Some(&now), &then, false);
+        assert_eq!(found.services[0].restarts, 4);
+        assert!(found.notes.iter().any(|note| note.contains("all tasks of main run again")));
     }
 
     #[test]
