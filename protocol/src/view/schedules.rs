@@ -7,8 +7,8 @@ use crate::base::time::rfc3339;
 use crate::ledger::Document;
 use crate::membership::State;
 use crate::model::{ClaimState, Outcome, ServiceSpec};
-use crate::steward::array;
 use crate::steward::last_run::last_result;
+use crate::steward::{array, retry};
 
 impl View<'_> {
     /// The scheduled services of the view's namespace.
@@ -71,7 +71,12 @@ impl View<'_> {
 
 /// The outcome that decides the dispatched run which ended last: a failure if it has one.
 fn last_dispatched<'a>(document: &'a Document, service: &'a str) -> Option<&'a Outcome> {
-    let dispatched = || document.outcomes_of(service).filter(|outcome| array::parts(&outcome.slot).0.is_some());
+    // A scheduled task that has succeeded in a retry says nothing about the others of its run.
+    let is_partial = |outcome: &Outcome| array::instant(&outcome.slot).is_some() && outcome.has_succeeded();
+    let counts = |outcome: &&Outcome| {
+        array::parts(&outcome.slot).0.is_some() && !retry::is_retry(outcome) && !is_partial(outcome)
+    };
+    let dispatched = || document.outcomes_of(service).filter(counts);
     let run = array::parts(&dispatched().max_by_key(|outcome| outcome.ended_at)?.slot).0;
     let of_run = dispatched().filter(|outcome| array::parts(&outcome.slot).0 == run);
     of_run.max_by_key(|outcome| (outcome.exit_code != Some(0), outcome.ended_at))
