@@ -95,6 +95,19 @@ def test_a_failed_job_has_finished():
     assert deploy({"state": "failed"}).wait("finished") == []
 
 
+def test_a_wait_for_success_takes_the_result_of_the_run_from_the_peer():
+    class CancelledJob(ScriptedPeer):
+        def call(self, request):
+            if request.query.get("until") == "succeeded":
+                raise rialto.Conflict("conflict", "the run shop.job has not succeeded (cancelled)")
+            return super().call(request)
+
+    app = rialto.Cluster(CancelledJob()).app("shop")
+    assert app.wait("finished") == []
+    with pytest.raises(rialto.Conflict, match="cancelled"):
+        app.wait("succeeded")
+
+
 def test_an_older_peer_is_asked_only_for_its_tasks():
     assert deploy().wait() == []
 

@@ -81,7 +81,7 @@ class App:
 
     def wait(
         self,
-        until: Literal["running", "finished"] = "running",
+        until: Literal["running", "finished", "succeeded"] = "running",
         *,
         service: str | None = None,
         timeout: float | None = None,
@@ -89,7 +89,7 @@ class App:
         """Waits until the latest revision runs and is healthy, or until the jobs have finished. Returns the tasks.
 
         After a change through this handle, it raises `ChangeFailed` unless that change succeeds. A wait for `finished`
-        still returns the tasks of a job that has failed.
+        still returns the tasks of a job that has failed or was cancelled. One for `succeeded` raises an error instead.
         """
 
         def why() -> str | None:
@@ -99,7 +99,7 @@ class App:
             late = (task for task in latest if task.state != "running" or task.health not in (None, "healthy"))
             return next((describe(task) for task in late if task.exit_code != 0 and task.state != "stopped"), None)
 
-        target, what = path("apps", self.name, "wait"), f"{self.name} to be {until}"
+        target, what = path("apps", self.name, "wait"), f"{self.name} to {'have' if until == 'succeeded' else 'be'} {until}"
         deadline = Deadline(timeout)
         if self._is_unreported:
             result = self._wait_for_result(service, timeout, what, why)
