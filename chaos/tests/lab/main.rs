@@ -73,6 +73,7 @@ mod lab_imports;
 mod lab_incidents;
 mod lab_ingress;
 mod lab_invalid_input;
+mod lab_job_runs;
 mod lab_join;
 mod lab_kinds;
 mod lab_local_paths;

@@ -89,6 +89,23 @@ fn only_the_failed_tasks_run_again_and_only_once_for_a_repeated_request() {
 }
 
 #[test]
+fn a_rollback_that_changes_only_a_limit_repeats_nothing() {
+    let mut cluster = TestCluster::new(2, 2);
+    let other = ServiceSpec { image: "other".into(), ..job(1, HOUR_MS) };
+    for version in [job(1, HOUR_MS), other, job(1, 2 * HOUR_MS)] {
+        cluster.deploy(APP, vec![("main", version)]);
+        end_tasks(&mut cluster, &[Some(0)]);
+    }
+
+    let to = cluster.view(cluster.at).history(APP, false).unwrap().revisions.remove(0).revision;
+    cluster.ask(Request::Rollback { change: ChangeId([0xc0; 16]), author: "test".into(), app: APP.into(), to });
+    cluster.run(10_000);
+
+    assert_eq!(cluster.view(cluster.at).app_spec(APP).unwrap().services["main"].batch.deadline_ms, Some(HOUR_MS));
+    assert_eq!((cluster.running(APP), state(&cluster, JOB)), (0, Some(JobState::Succeeded)));
+}
+
+#[test]
 fn a_longer_deadline_repeats_only_the_failed_task_and_reaches_the_running_one() {
     let mut cluster = TestCluster::new(2, 2);
     cluster.deploy(APP, vec![("main", job(3, 30_000))]);
