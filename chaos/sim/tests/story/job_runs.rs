@@ -90,8 +90,10 @@ fn a_stopped_array_is_cancelled_and_releases_nothing_until_it_is_started_and_suc
     let run = etl.named("etl.extract");
     assert_eq!((run.state, run.counts.to_string().as_str()), (JobState::Cancelled, "1 succeeded, 1 cancelled"));
     assert!(etl.named("etl.load").blocked && !etl.has_started("load"));
+    assert_eq!(etl.cluster.view(1).stopped_dependencies("etl")["load"], "extract");
 
     etl.act(ServiceAction::Start { service: only("extract") });
+    assert!(etl.cluster.view(1).stopped_dependencies("etl").is_empty());
     etl.finish_running_tasks();
     assert_eq!(etl.named("etl.extract").state, JobState::Succeeded);
     assert!(etl.has_started("load"));
@@ -132,6 +134,18 @@ fn a_job_that_is_deployed_without_tasks_has_no_run_to_wait_for() {
     let etl = Etl::pipeline(job(0), 1);
     assert!(etl.cluster.view(1).runs_named("etl.extract").is_empty());
     assert!(etl.has_started("load"));
+}
+
+#[test]
+fn a_deploy_that_changes_a_job_and_takes_its_tasks_away_is_a_stop() {
+    let mut etl = Etl::pipeline(job(1), 1);
+    let mut spec = AppSpec::clone(&etl.cluster.view(0).app_spec("etl").unwrap());
+    spec.services.insert("extract".into(), ServiceSpec { image: "other".into(), ..job(0) });
+    etl.cluster.ask(Request::Deploy { change: ChangeId([99; 16]), author: "ada".into(), app: "etl".into(), spec });
+    etl.cluster.run(5_000);
+
+    assert_eq!(etl.named("etl.extract").state, JobState::Cancelled);
+    assert!(!etl.has_started("load"));
 }
 
 #[test]
