@@ -43,6 +43,7 @@ fn cells(row: &ScheduleRow) -> Vec<String> {
     let last = row.last_run.as_ref().and_then(|run| run.ended_at.as_deref());
     let result = row.last_run.as_ref().map(|run| match &run.reason {
         _ if run.succeeded => "succeeded".into(),
+        _ if run.cancelled => "cancelled".into(),
         Some(reason) => format!("failed ({})", one_line(reason)),
         None => "failed".into(),
     });
@@ -75,6 +76,10 @@ mod tests {
             cells(&row).join("|"),
             "shop.report|@hourly (Asia/Tokyo)|0|1970-01-01T00:00:00Z|failed (exit code 3)|1970-01-01T01:00:00Z"
         );
+
+        row.last_run.as_mut().unwrap().cancelled = true;
+        assert_eq!(cells(&row)[4], "cancelled");
+
         (row.stopped, row.last_run, row.next_run) = (true, None, None);
         assert_eq!(cells(&row)[3..], ["-", "-", "stopped"]);
     }

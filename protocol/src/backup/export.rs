@@ -7,7 +7,7 @@ use crate::base::ids::{AppId, PeerId, TaskId};
 use crate::base::injected_bug::InjectedBug;
 use crate::base::order::OrderBy;
 use crate::base::time::Now;
-use crate::brain::{steward, volumes};
+use crate::brain::{pipeline_of, steward, volumes};
 use crate::ledger::Document;
 use crate::ledger::change::{change_id, with_origin};
 use crate::ledger::index::awaited::AwaitedVolume;
@@ -130,6 +130,12 @@ impl View<'_> {
         let schedule = service.schedule.as_ref()?;
         let now = Now { wall: self.cluster_time(), ..self.now };
         let recorded = document.cursors.get(name).copied().unwrap_or(0);
+
+        // The end of a pipeline's first step is not the end of its run.
+        if let Some(pipeline) = pipeline_of(&self.brain.env, document, name) {
+            return Some(pipeline.ended_through()).filter(|cursor| *cursor > recorded);
+        }
+
         let due = cron::due(now, service, schedule, self.brain.state().cursor(document, name), claims, |_| false);
         // A run can finish while an earlier one is still active. The earlier one is then not started again.
         let ended = claims.iter().filter(|(_, entries)| array::last(service, entries.iter()).is_some());

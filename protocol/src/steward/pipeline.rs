@@ -137,16 +137,24 @@ pub(crate) struct Turn {
     pub requests: PipelineRequests,
     /// The runs in which the step must start no task, even if a user has asked for a retry.
     barred: BTreeSet<String>,
+    /// Those of them in which its turn will not come.
+    given_up: BTreeSet<String>,
     /// Whether a replaced run still has a task in some step.
     awaits_replaced: bool,
 }
 
 impl Turn {
+    /// Whether the task of a slot will not start, and so is not pending although the document asks for it.
+    pub(crate) fn has_given_up(&self, slot: &str) -> bool {
+        array::parts(slot).0.is_some_and(|run| self.given_up.contains(run))
+    }
+
     /// Takes the tasks that must wait for other steps out of a plan.
     pub(crate) fn withhold(&self, plan: &mut Plan) {
         let is_barred = |slot: &str| array::parts(slot).0.is_some_and(|run| self.barred.contains(run));
         let awaited = if self.awaits_replaced { "the previous run to end" } else { "an earlier step to succeed" };
 
+        plan.missing.retain(|slot| !self.has_given_up(&slot.slot));
         for slot in plan.missing.extract_if(.., |slot| self.awaits_replaced || is_barred(&slot.slot)) {
             plan.waits.insert(slot.slot, Wait::Depends(format!("waiting for {awaited}")));
         }
@@ -255,10 +263,26 @@ impl<'a> Pipeline<'a> {
         }
     }
 
+    /// A step that the step `name` waits for, and that has ended without success in a run.
+    pub(crate) fn broken_before(&self, name: &str, run: &str) -> Option<&'a str> {
+        let stages = &self.runs.get(run)?.stages;
+        let step = self.steps.iter().find(|step| step.name == name)?;
+
+        let is_broken = |index: &usize| matches!(stages[*index], Stage::Broken | Stage::Blocked | Stage::Dropped);
+        step.awaited.iter().copied().find(is_broken).map(|index| self.steps[index].name)
+    }
+
     /// The name of the latest run that has ended.
     pub(crate) fn last_ended(&self, only_scheduled: bool) -> Option<&str> {
         let ended = self.runs.iter().filter(|(_, run)| !run.is_open() && (run.is_scheduled || !only_scheduled));
         ended.max_by_key(|(_, run)| self.past(run.at)).map(|(name, _)| name.as_str())
+    }
+
+    /// The cursor that covers the scheduled runs which have ended in all steps, in ms since the Unix epoch. It also
+    /// covers an open run that a later one has overtaken.
+    pub(crate) fn ended_through(&self) -> u64 {
+        let latest = self.last_ended(true).and_then(instant_of).filter(|at| *at <= self.now.wall);
+        self.due(&self.requests()).settled.max(latest.unwrap_or(0))
     }
 
     /// The scheduled runs whose claims machines must keep, because they may go on or show the latest result. The claims
@@ -329,8 +353,10 @@ impl<'a> Pipeline<'a> {
 
         let is_barred = |stage: Stage| index > 0 && matches!(stage, Stage::Waiting | Stage::Blocked | Stage::Dropped);
         let barred = self.runs.iter().filter(|(_, run)| is_barred(run.stages[index]));
+        let given_up = barred.clone().filter(|(_, run)| !run.stages[index].is_open());
+        let given_up = given_up.map(|(name, _)| name.clone()).collect();
         let barred = barred.map(|(name, _)| name.clone()).collect();
-        Some(Turn { due, requests, barred, awaits_replaced })
+        Some(Turn { due, requests, barred, given_up, awaits_replaced })
     }
 
     /// Evaluates the schedule for whole runs.

@@ -110,7 +110,9 @@ impl View<'_> {
         let mut facts = Vec::new();
         for (app, document) in self.living_of(app).filter(|(app, _)| !app.is_framework()) {
             for run in self.users_runs(document) {
-                let place = places.get(&(app, run.service.as_str())).copied().filter(|_| run.counts.queued > 0);
+                // The tasks of a pipeline's run belong to several services.
+                let queued = run.tasks.iter().filter(|task| task.state == JobState::Queued);
+                let place = queued.filter_map(|task| places.get(&(app, task.service())).copied()).min();
                 facts.push((self.run_fact(document, run), place));
             }
         }

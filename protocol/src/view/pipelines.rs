@@ -4,15 +4,16 @@ use super::View;
 use super::runs::sum_up;
 use crate::api::{FailedRun, JobRun, JobState, JobTask, RunResult};
 use crate::base::ids::PeerId;
+use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
 use crate::brain::pipeline_of;
 use crate::ledger::Document;
 use crate::membership::State;
 use crate::model::ServiceSpec;
 use crate::model::schedule::instant_of;
-use crate::steward::array;
 use crate::steward::pipeline::{Pipeline, Stage};
 use crate::steward::run::Job;
+use crate::steward::{array, cron};
 
 impl View<'_> {
     /// Like [`View::runs_of`]. The first step of a pipeline has its whole runs, and the others have no part of them.
@@ -37,6 +38,31 @@ impl View<'_> {
             }
             is_shown
         });
+        runs
+    }
+
+    /// Like [`View::runs_of`], for a later step. It includes the runs in which the step still waits for its turn.
+    pub(super) fn step_runs_of(&self, document: &Document, name: &str, spec: &ServiceSpec) -> Vec<JobRun> {
+        let mut runs = self.runs_of(document, name, spec);
+        let first = spec.first_step().and_then(|first| document.spec.services.get_key_value(first));
+        let Some((first, first_spec)) = first else { return runs };
+
+        for mut part in self.whole_runs_of(document, first, first_spec) {
+            let Some(run) = part.run.clone() else { continue };
+            part.tasks.retain(|task| task.service() == name);
+            if part.tasks.is_empty() {
+                continue;
+            }
+
+            part.name = format!("{}.{name}.{run}", part.app);
+            part.id = cron::run_id(&document.app, name, &run);
+            part.service = name.into();
+            sum_up(&mut part);
+
+            runs.retain(|other| other.run != part.run);
+            runs.push(part);
+        }
+        runs.order_by_key(|run| run.submitted_at_ms);
         runs
     }
 
@@ -78,6 +104,16 @@ impl View<'_> {
         sum_up(found);
     }
 
+    /// Why a later step cannot run again alone in `run`, which is its part of a pipeline's run.
+    pub(super) fn step_refusal(&self, document: &Document, run: &JobRun) -> Option<String> {
+        let name = run.run.as_deref()?;
+        let pipeline = pipeline_of(&self.brain.env, document, &run.service)?;
+        let broken = pipeline.broken_before(&run.service, name)?;
+
+        let whole = format!("{}.{}.{name}", run.app, pipeline.steps.first()?.name);
+        Some(format!("{broken} has not succeeded in that run; retry all its steps with `rialto job retry {whole}`"))
+    }
+
     /// The latest run with a result, if the service `name` is the first step of a pipeline.
     fn last_whole_run(&self, document: &Document, name: &str) -> Option<JobRun> {
         document.spec.services.get(name)?.own_schedule()?;
@@ -95,6 +131,7 @@ impl View<'_> {
         Some(build!(RunResult {
             task: task.task.clone(),
             succeeded: run.state == JobState::Succeeded,
+            cancelled: run.state == JobState::Cancelled,
             exit_code: task.exit_code,
             reason: cause(task),
             ended_at: run.ended_at_ms.map(rfc3339),

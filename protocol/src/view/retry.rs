@@ -47,7 +47,8 @@ impl View<'_> {
 
             let siblings = self.runs_under(&format!("{}.{}", run.app, run.service));
             let whole = siblings.iter().find(|other| other.id == run.id).unwrap_or(run);
-            if let Some(refusal) = refusal(spec, whole, &siblings, tasks.len()) {
+            let refused = refusal(spec, whole, &siblings, tasks.len()).or_else(|| self.step_refusal(document, run));
+            if let Some(refusal) = refused {
                 return Err(RequestError::Invalid(format!("cannot retry {}: {refusal}", run.name)));
             }
 

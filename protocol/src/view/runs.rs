@@ -57,7 +57,7 @@ impl View<'_> {
         let jobs = document.spec.services.iter().filter(|(name, _)| service.is_none_or(|only| only == name.as_str()));
         let runs = jobs.flat_map(|(name, spec)| match service.and(spec.first_step()) {
             // The name of a later step means its part in the runs of its pipeline.
-            Some(_) => self.runs_of(document, name, spec),
+            Some(_) => self.step_runs_of(document, name, spec),
             None => self.whole_runs_of(document, name, spec),
         });
         let narrow = |run: JobRun| match last {

@@ -7,8 +7,8 @@ use crate::base::time::rfc3339;
 use crate::ledger::Document;
 use crate::membership::State;
 use crate::model::{ClaimState, Outcome, ServiceSpec};
-use crate::steward::array;
 use crate::steward::last_run::last_result;
+use crate::steward::{array, retry};
 
 impl View<'_> {
     /// The scheduled services of the view's namespace.
@@ -51,7 +51,8 @@ impl View<'_> {
         let result = |slot: &str, exit_code: Option<i32>, reason: String, ended_at: Option<u64>| {
             let (task, succeeded) = (format!("{}.{name}.{slot}", document.app.name), exit_code == Some(0));
             let reason = Some(reason).filter(|_| !succeeded);
-            (ended_at, build!(RunResult { task, succeeded, exit_code, reason, ended_at: ended_at.map(rfc3339) }))
+            let at = ended_at.map(rfc3339);
+            (ended_at, build!(RunResult { task, succeeded, cancelled: false, exit_code, reason, ended_at: at }))
         };
         let slots = self.brain.index().slots(&document.app, name);
         let scheduled = slots.and_then(|slots| last_result(service, slots, now)).map(|entry| {
@@ -63,16 +64,21 @@ impl View<'_> {
             };
             result(&claim.task.slot, claim.exit_code, reason, claim.ended_at)
         });
-        let dispatched = last_dispatched(document, name)
-            .map(|one| result(&one.slot, one.exit_code, ending(one.exit_code, one.reason.as_deref()), one.ended_at));
+        let dispatched = last_dispatched(document, name).map(|one| {
+            let reason = ending(one.exit_code, one.reason.as_deref());
+            let (ended_at, mut found) = result(&one.slot, one.exit_code, reason, one.ended_at);
+            found.cancelled = !found.succeeded && one.is_cancelled();
+            (ended_at, found)
+        });
         scheduled.into_iter().chain(dispatched).max_by_key(|(ended_at, _)| *ended_at).map(|(_, result)| result)
     }
 }
 
-/// The outcome that decides the dispatched run which ended last: a failure if it has one.
+/// The outcome that decides the dispatched run which ended last: a cancellation or else a failure, if it has one.
 fn last_dispatched<'a>(document: &'a Document, service: &'a str) -> Option<&'a Outcome> {
-    let dispatched = || document.outcomes_of(service).filter(|outcome| array::parts(&outcome.slot).0.is_some());
+    let results = || document.outcomes_of(service).filter(|outcome| !retry::is_retry(outcome));
+    let dispatched = || results().filter(|outcome| array::parts(&outcome.slot).0.is_some());
     let run = array::parts(&dispatched().max_by_key(|outcome| outcome.ended_at)?.slot).0;
     let of_run = dispatched().filter(|outcome| array::parts(&outcome.slot).0 == run);
-    of_run.max_by_key(|outcome| (outcome.exit_code != Some(0), outcome.ended_at))
+    of_run.max_by_key(|outcome| (outcome.is_cancelled(), outcome.exit_code != Some(0), outcome.ended_at))
 }

@@ -167,6 +167,16 @@ fn await_step(cluster: &mut TestCluster, step: &str) -> (String, String) {
 }
 
 #[test]
+fn a_step_that_waits_for_its_turn_can_be_cancelled() {
+    let mut cluster = deployed(5, "@yearly", None);
+    cluster.ask(request_run());
+    let (run, _) = await_step(&mut cluster, "extract");
+
+    let tasks = cluster.view(0).tasks_to_cancel(&format!("{APP}.load.{run}"));
+    assert_eq!(tasks, Some([("load".to_string(), vec![run])].into()));
+}
+
+#[test]
 fn a_requested_run_goes_through_all_steps_despite_a_deploy() {
     let mut cluster = deployed(4, "@yearly", None);
     cluster.ask(request_run());

@@ -54,8 +54,11 @@ pub struct RunResult {
     /// The task that decides the result, as `app.service.slot`.
     pub task: String,
     pub succeeded: bool,
+    /// Whether the run was cancelled, which is no failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancelled: bool,
     pub exit_code: Option<i32>,
-    /// Why the run has failed.
+    /// Why the run has not succeeded.
     pub reason: Option<String>,
     /// When the task ended, in RFC 3339.
     pub ended_at: Option<String>,

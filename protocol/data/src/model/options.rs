@@ -80,9 +80,9 @@ pub struct ServiceOptions {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(skip)]
     pub(crate) job: bool,
-    /// Marks a later step of a pipeline, and names the first. The parser and the admission set it.
+    /// For a later step of a pipeline, the first step. The peer sets it. With it, `schedule` is a copy, which each deploy
+    /// derives again. Keep it when you deploy a spec that you have read, unless the service gets a schedule of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(skip)]
     pub(crate) first_step: Option<String>,
     /// When that step joined its pipeline, in ms since the Unix epoch.
     #[serde(skip_serializing_if = "is_default")]

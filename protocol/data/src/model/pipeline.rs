@@ -114,11 +114,17 @@ impl AppSpec {
     /// rollback of one service changes no other, so it must not change what the steps share.
     #[doc(hidden)]
     pub fn keep_step(&self, name: &str, earlier: &mut ServiceSpec) {
-        earlier.leave_pipeline();
+        let Some(current) = self.services.get(name) else { return earlier.leave_pipeline() };
 
-        let Some(current) = self.services.get(name) else { return };
-        if current.first_step().is_some() || !self.steps_of(name).is_empty() {
+        // A restored schedule or dependency could also make a pipeline of services that no admission has linked.
+        let is_scheduled = |other: &String| self.services.get(other).is_some_and(|one| one.schedule.is_some());
+        let would_lead = earlier.schedule.is_some() && self.awaits_completion_of(name);
+        let would_follow = earlier.first_step().is_some() || earlier.depends_on.keys().any(is_scheduled);
+        let is_step = current.first_step().is_some() || !self.steps_of(name).is_empty();
+
+        if is_step || would_lead || would_follow {
             earlier.schedule.clone_from(&current.schedule);
+            earlier.depends_on.clone_from(&current.depends_on);
             earlier.metadata.options.first_step.clone_from(&current.options().first_step);
             earlier.metadata.options.joined_at = current.joined_at();
         }
@@ -292,11 +298,23 @@ mod tests {
             linked.keep_step(name, &mut earlier);
             assert_eq!(earlier.schedule, linked.services[name].schedule);
             assert_eq!(earlier.first_step(), linked.services[name].first_step());
+            assert_eq!(earlier.depends_on, linked.services[name].depends_on);
         }
 
         let mut earlier = linked.services["end"].clone();
         diamond().keep_step("end", &mut earlier);
         assert_eq!(earlier, diamond().services["end"]);
+    }
+
+    #[test]
+    fn the_rollback_of_one_service_makes_no_pipeline() {
+        let chain = app(vec![("a", job("", &[])), ("b", job("", &["a"]))]);
+        let apart = app(vec![("a", job("@daily", &[])), ("b", job("", &[]))]);
+
+        for (spec, name, mut earlier) in [(chain, "a", job("@daily", &[])), (apart, "b", job("", &["a"]))] {
+            spec.keep_step(name, &mut earlier);
+            assert_eq!(earlier, spec.services[name]);
+        }
     }
 
     #[test]

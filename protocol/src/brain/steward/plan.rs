@@ -323,7 +323,10 @@ pub(crate) fn shown_slots(
     requested.note_cancellations(document.outcomes_of(name));
     let is_lost = |machine: &PeerId| env.loss(service, machine) == Loss::Lost;
     let due = match rules::turn_of(env, document, name, service) {
-        Some(turn) => turn.due,
+        Some(turn) => {
+            slots.retain(|slot| !turn.has_given_up(slot));
+            turn.due
+        }
         None => cron::due_beside(now, service, schedule, cursor, (claims, &requested), is_lost),
     };
 

@@ -114,6 +114,7 @@ fn a_step_starts_when_all_before_it_have_succeeded() {
         scene.run(step, &run, codes);
         assert_eq!(scene.started(FIRST), started, "after {step} {codes:?}");
         assert_eq!(scene.due("a").settled, FIRST - 1, "the cursor waits for the last step");
+        assert_eq!(scene.pipeline().ended_through(), FIRST - 1, "so does that of a backup");
     }
 
     scene.run("d", &run, &[Some(0)]);
@@ -169,6 +170,22 @@ fn steps_that_are_retried_together_keep_their_order() {
 
     scene.run("a", &run, &[Some(0)]);
     assert!(scene.pipeline().turn("b").unwrap().barred.is_empty());
+}
+
+#[test]
+fn a_retried_step_is_given_up_when_an_earlier_one_fails_again() {
+    let mut scene = Scene::new(Overlap::Allow);
+    let run = slot_of(FIRST);
+    for step in ["a", "b"] {
+        scene.run(step, &run, &[Some(0)]);
+        scene.record(step, &run, reopen::WITHDRAWN, None, None);
+    }
+    assert!(!scene.pipeline().turn("b").unwrap().has_given_up(&run));
+    assert_eq!(scene.pipeline().broken_before("b", &run), None);
+
+    scene.run("a", &run, &[Some(3)]);
+    assert!(scene.pipeline().turn("b").unwrap().has_given_up(&run));
+    assert_eq!(scene.pipeline().broken_before("b", &run), Some("a"));
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn is_added(path: &[&str]) -> bool {
         path,
         [_, _, "address" | "restarts"]
             | [_, _, "schedule", "since"]
-            | [_, _, "metadata", "options", "route_history" | "server" | "kept_revision"]
+            | [_, _, "metadata", "options", "route_history" | "server" | "kept_revision" | "joined_at"]
     )
 }
 
