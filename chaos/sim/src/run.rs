@@ -570,7 +570,8 @@ impl Run {
             let Some(view) = settles::reader(&self.world) else { return };
             let Some(app) = view.app(&name) else { continue };
             for (service, spec) in &app.spec.services {
-                let Some(schedule) = &spec.schedule else { continue };
+                // A later step has no run if a fault has made an earlier one fail. The graph's invariant checks it.
+                let Some(schedule) = spec.own_schedule() else { continue };
                 let (generation, span, broken) = (Some(app.generation), (schedule.since, until), &self.broken[..]);
                 let times = cron::Times { app: &name, service, generation, schedule, span, broken };
                 found.extend(cron::faults_of_any(&self.world, &view, &times, spec.run_size()));

@@ -75,6 +75,7 @@ pub fn read(world: &World, reader: usize) -> Option<BTreeMap<String, AppSpec>> {
         let mut spec = app.spec;
         // The peer that accepts a deploy sets the start time of its schedules.
         spec.services.values_mut().filter_map(|service| service.schedule.as_mut()).for_each(|one| one.since = 0);
+        spec.services.values_mut().for_each(|service| service.join_pipeline(None, 0));
         // If it runs containers, it also assigns the addresses.
         spec.services.values_mut().for_each(|service| service.address = None);
         (app.app, spec)

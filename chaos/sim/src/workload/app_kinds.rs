@@ -145,13 +145,41 @@ impl Workload {
             6..8 => Overlap::Forbid,
             _ => Overlap::Replace,
         };
-        let cron = format!("*/{} * * * * *", [4, 5, 10][rng.below(3) as usize]);
+        let period = [4, 5, 10][rng.below(3) as usize];
+        let cron = format!("*/{period} * * * * *");
         let ms = rng.between(10, 1_000).to_string();
         let schedule = Schedule { cron, catch_up, overlap, ..Schedule::default() };
         let mut job = service(if rng.chance(0.2) { 2 } else { 1 }, &["sleep", &ms]);
         job.reservations = Resources::of(SMALL_MILLIS, 1 << 20);
         (job.restart, job.schedule) = (Restart::No, Some(schedule));
+
+        // The checks of the other overlap policies look at one service only.
+        if overlap == Overlap::Allow && period == 10 {
+            return self.deploy_pipeline(world, job);
+        }
         self.deploy_kind(world, "cron", ("job", job), Kind::Scheduled);
+    }
+
+    /// Deploys a scheduled job and a step that follows it.
+    fn deploy_pipeline(&mut self, world: &mut World, job: ServiceSpec) {
+        let mut step = ServiceSpec { replicas: 1, schedule: None, ..job.clone() };
+        step.depends_on.insert("job".into(), Condition::ServiceCompletedSuccessfully);
+
+        let cost = cost(&job) + cost(&step);
+        if self.spent() + cost > self.budget {
+            return;
+        }
+        let Some(home) = self.someone(world) else { return };
+        let app = self.name("cron");
+
+        // The oracle compares the spec with the admitted one, which is linked.
+        let services = BTreeMap::from([("job".to_string(), job), ("step".to_string(), step)]);
+        let spec = AppSpec { services, single_run: false }.with_pipelines();
+        world.promises.graph.expect(&app, &spec);
+
+        let services = spec.services.iter().map(|(name, service)| (name.as_str(), service.clone())).collect();
+        self.create(world, app.clone(), services, Some(home), cost);
+        self.apps.entry(app).and_modify(|app| (app.scales, app.kind) = (false, Kind::Scheduled));
     }
 
     fn deploy_everywhere(&mut self, world: &mut World) {
