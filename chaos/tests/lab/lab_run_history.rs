@@ -46,6 +46,7 @@ fn runs_and_hours_outlast_their_app_and_their_daemons() {
     assert!((cpu_hours(lab.machine(0)) - hours).abs() < hours / 100.0);
 
     lab.machine_mut(1).kill_peer();
-    let without_second = lab.machine(0).done(&["usage", "--since", "1h", "--by", "user"]).unwrap();
+    let without_second = lab.machine(0).cli(&["usage", "--since", "1h", "--by", "user"]).unwrap();
+    assert_eq!(without_second.code, 1, "{without_second:?}");
     assert!(without_second.stderr.contains("m2 may be missing"), "{without_second:?}");
 }

@@ -11,7 +11,7 @@ use rialto_operations::history::{
 use serde::Serialize;
 
 use crate::args::HoursBy;
-use crate::exit::{Failure, needing_upgrade};
+use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::human::{self, Moment};
 use crate::listing::{self, Listing};
 use crate::name::Name;
@@ -46,9 +46,8 @@ pub async fn runs(
         listing.add(namespace.as_deref(), rows, run_cells);
         gaps.extend(more_gaps);
     }
-    listing.print(out, &RUNS_HEADER, &["QUEUE", "REASON"], "no runs")?;
-    report_gaps("runs", &gaps);
-    Ok(())
+    listing.print(out, &RUNS_HEADER, &["QUEUE", "REASON"], "no runs were found")?;
+    require_complete("runs", &gaps)
 }
 
 /// The runs of one namespace. The latest and the open ones come last, where a terminal shows them.
@@ -104,14 +103,13 @@ struct Sum {
 pub async fn hours(client: &Client, out: Output, since: Moment, by: Option<HoursBy>) -> Result<(), Failure> {
     let found = client.hours(Some(start_of(since))).await.map_err(failure)?.data;
     let sums = sum_up(found.rows, by);
-    if sums.is_empty() {
-        report("no task has run in this time");
+    if sums.is_empty() && found.gaps.is_empty() {
+        report("no task has reserved anything in this time");
     }
 
     let json = serde_json::json!({"since": found.since, "rows": sums, "gaps": found.gaps});
     out.data(&json, || if sums.is_empty() { String::new() } else { hours_table(&sums) })?;
-    report_gaps("hours", &found.gaps);
-    Ok(())
+    require_complete("hours", &found.gaps)
 }
 
 fn sum_up(rows: Vec<HoursRow>, by: Option<HoursBy>) -> Vec<Sum> {
@@ -149,13 +147,14 @@ fn start_of(since: Moment) -> u64 {
     start
 }
 
-fn report_gaps<'a>(what: &str, gaps: impl IntoIterator<Item = &'a HistoryGap>) {
+/// Reports the gaps, and fails if there are any. A script must not take a part of the history for all of it.
+fn require_complete<'a>(what: &str, gaps: impl IntoIterator<Item = &'a HistoryGap>) -> Result<(), Failure> {
+    let mut result = Ok(());
     for gap in gaps {
-        report(one_line(&format!(
-            "warning: {what} of the machine {} may be missing, because {}",
-            gap.machine, gap.reason
-        )));
+        report(one_line(&format!("{what} of the machine {} may be missing, because {}", gap.machine, gap.reason)));
+        result = Err(Failure::new(Exit::Failed, format!("the {what} may be incomplete")));
     }
+    result
 }
 
 fn failure(error: Error) -> Failure {
@@ -165,6 +164,13 @@ fn failure(error: Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_answer_with_a_gap_fails() {
+        let gaps = [HistoryGap::new("m2", "it did not answer")];
+        assert_eq!(require_complete("hours", &gaps).map_err(|failure| failure.exit), Err(Exit::Failed));
+        assert_eq!(require_complete("hours", &gaps[..0]), Ok(()));
+    }
 
     #[test]
     fn hours_are_summed_by_user_or_by_namespace() {
