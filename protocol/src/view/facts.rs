@@ -100,21 +100,31 @@ impl View<'_> {
 
     /// The runs of one app or of all in the view's namespace. One that waits for capacity has its place in the queue.
     pub fn run_facts(&self, app: Option<&str>) -> Vec<(RunFact, Option<u32>)> {
-        // Two stewards may each have queued a service for a moment.
-        let mut places: BTreeMap<(&AppId, &str), u32> = BTreeMap::new();
-        for (_, app, service, _) in self.brain.index().queues.of(self.namespace) {
-            let next = places.len() as u32 + 1;
-            places.entry((app, service.as_str())).or_insert(next);
-        }
-
+        let places = self.places_in_queue();
         let mut facts = Vec::new();
         for (app, document) in self.living_of(app).filter(|(app, _)| !app.is_framework()) {
             for run in self.users_runs(document) {
-                let place = places.get(&(app, run.service.as_str())).copied().filter(|_| run.counts.queued > 0);
+                // The tasks of a pipeline belong to several services.
+                let queued = run.tasks.iter().filter(|task| task.state == JobState::Queued);
+                let place = queued.filter_map(|task| places.get(&(app, task.service())).copied()).min();
                 facts.push((self.run_fact(document, run), place));
             }
         }
         facts
+    }
+
+    /// The place of each service that waits in the view's namespace, from 1.
+    fn places_in_queue(&self) -> BTreeMap<(&AppId, &str), u32> {
+        // The users take turns only at the front of a long queue. The rest follows in the order of the ranks.
+        let in_turn = self.brain.env.pending_in(self.namespace, usize::MAX).map(|(entry, _)| entry);
+        let by_rank = self.brain.index().queues.of(self.namespace);
+
+        let mut places = BTreeMap::new();
+        for (_, app, service, _) in in_turn.chain(by_rank) {
+            let next = places.len() as u32 + 1;
+            places.entry((app, service.as_str())).or_insert(next);
+        }
+        places
     }
 
     /// The runs of an app, without those that a peer starts for itself.
