@@ -51,6 +51,13 @@ impl View<'_> {
 
     /// A later namespace of the same name may belong to another tenant, who must not get this app's history.
     fn owner_of_app(&self, app: &AppId) -> Owner {
+        // A framework has no changes, by which the incarnation of another app is known.
+        if app.is_framework()
+            && let Some(table) = self.brain.state().table(app)
+        {
+            return (app.namespace.clone(), table.header().session.incarnation);
+        }
+
         let is_inherited = edits::is_inherited(&self.brain.env, app);
         (app.namespace.clone(), self.incarnation_of(&app.namespace).saturating_sub(u32::from(is_inherited)))
     }
