@@ -15,6 +15,9 @@ use crate::model::schedule::instant_of;
 use crate::model::{Claim, Resources};
 use crate::steward::array;
 
+/// The exit code after SIGKILL.
+const KILLED_CODE: i32 = 137;
+
 impl View<'_> {
     /// This machine's claims. `None` after a restart, until the executor has told which tasks still run.
     pub fn claims_to_meter(&self) -> Option<Vec<Arc<Claim>>> {
@@ -42,8 +45,10 @@ impl View<'_> {
             let is_seen = |at: &u64| claim.exit_code.is_some() && !(started_at..*at).contains(&booted_at);
             let ended_at = claim.state.has_ended().then(|| claim.ended_at.filter(is_seen).unwrap_or(started_at));
 
+            let was_killed = claim.exit_code == Some(KILLED_CODE) && !claim.oom_killed;
             let as_of = self.now.wall;
-            let reservation = Reservation { claim: claim.id, user: user.clone(), size, started_at, ended_at, as_of };
+            let user = user.clone();
+            let reservation = Reservation { claim: claim.id, user, size, started_at, ended_at, was_killed, as_of };
             facts.push(Fact::Reservation(owner.clone(), reservation));
         }
         facts

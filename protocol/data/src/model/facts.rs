@@ -61,6 +61,8 @@ pub struct Reservation {
     pub started_at: u64,
     /// It equals `started_at` if nobody saw the task end, as after a power failure.
     pub ended_at: Option<u64>,
+    /// Whether it may have died with its shim. If no daemon ran then, `ended_at` is only the time of the next start.
+    pub was_killed: bool,
     /// The time of this statement. A new size counts from then.
     pub as_of: u64,
 }

@@ -41,7 +41,10 @@ impl Meter {
 
     pub fn observe(&mut self, owner: Owner, new: Reservation) {
         let Some((owner, known)) = self.tasks.get_mut(&new.claim) else {
-            self.tasks.insert(new.claim, (owner, new));
+            // A task that was killed together with the daemon has not run for the whole outage.
+            if !new.was_killed {
+                self.tasks.insert(new.claim, (owner, new));
+            }
             return;
         };
 
@@ -143,6 +146,21 @@ mod tests {
         let mut meter = Meter::resume([("lab".to_string(), HOUR)].into());
         tell(&mut meter, 1, 5 * HOUR, Some(3 * HOUR));
         assert_eq!(cpu_hours(&meter.charge(5 * HOUR)), [2.0]);
+    }
+
+    #[test]
+    fn a_killed_task_counts_only_if_it_was_seen_running() {
+        let size = Size { cpu_millis: 1_000, ..Size::default() };
+        let killed = Reservation { size, ended_at: Some(HOUR), was_killed: true, ..Reservation::default() };
+
+        let mut restarted = Meter::default();
+        restarted.observe(("lab".into(), 0), killed.clone());
+        assert!(restarted.charge(HOUR).is_empty());
+
+        let mut meter = Meter::default();
+        tell(&mut meter, 1, 0, None);
+        meter.observe(("lab".into(), 0), killed);
+        assert_eq!(cpu_hours(&meter.charge(2 * HOUR)), [1.0]);
     }
 
     #[test]
