@@ -73,7 +73,7 @@ impl Driver {
                     self.ports.tasks.stop(claim, grace_ms);
                 }
                 Action::Forget { claim } => self.ports.tasks.forget(claim),
-                Action::Meter { claim } => self.readings.news.add(|news| news.add_claim(claim)),
+                Action::Meter { claim } => self.readings.news.add_claim(claim),
 
                 // The lock group.
                 Action::Acquire { claim, need } => self.ports.leases.acquire(claim, need),
@@ -90,7 +90,7 @@ impl Driver {
                 Action::Reply { request, reply } => self.pending.answer(request, reply),
                 Action::Changed { apps, machines } => {
                     self.changes.note(scope(&apps, machines));
-                    self.readings.news.add(|news| news.add_apps(apps));
+                    self.readings.news.add_apps(apps);
                 }
                 Action::Note { note } => {
                     tracing::debug!(kind = note.what, subject = %note.subject, "{}", note.text);
