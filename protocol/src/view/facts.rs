@@ -86,6 +86,10 @@ impl View<'_> {
         latest.map(|(_, request)| request.author.clone())
     }
 
+    pub fn is_this_machine_draining(&self) -> bool {
+        self.brain.index().machines.get(&self.brain.me()).is_some_and(|machine| machine.draining)
+    }
+
     /// The number of peers that steward apps. Apps change their stewards when it changes.
     pub fn steward_count(&self) -> usize {
         self.brain.env.steward_count()

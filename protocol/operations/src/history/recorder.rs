@@ -74,9 +74,15 @@ impl Recorder {
             claims.extend(all);
         }
 
+        let has_claims = !claims.is_empty();
         let ends = self.watch.review(view, news.apps, now);
         for fact in view.reservations(&claims).into_iter().chain(ends) {
             self.observe(fact, now);
+        }
+
+        // A drained machine may be deleted at any moment, and only its copied files outlast it.
+        if has_claims && view.is_this_machine_draining() {
+            self.charge_ms = self.charge_ms.map(|due_ms| due_ms.min(now.ms));
         }
     }
 
