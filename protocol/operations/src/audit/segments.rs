@@ -53,7 +53,9 @@ impl Class {
             Self::Changes => (64 << 20, 512 << 20),
             Self::Bulk => (32 << 20, 128 << 20),
             Self::Refusals => (8 << 20, 32 << 20),
-            Self::Runs | Self::Hours => (64 << 20, 256 << 20),
+            Self::Runs => (64 << 20, 256 << 20),
+            // With its copies, a user whose tasks keep ending takes about 40 MiB in a month.
+            Self::Hours => (256 << 20, 256 << 20),
         }
     }
 }

@@ -14,8 +14,9 @@ use rialto_protocol::view::View;
 const SWEEP_DELAY_MS: u64 = 15_000;
 /// The maximum number of apps in one review, which blocks the brain.
 const REVIEWED_MAX: usize = 2_000;
-/// An app rests for a millisecond for each task after its review, but no longer than this.
-const REST_MS_MAX: u64 = 60_000;
+/// An app rests for a millisecond for each task after its review, but no longer than this. A removed app must be
+/// reviewed within [`CLAIMS_STAY_MS`].
+const REST_MS_MAX: u64 = 10_000;
 /// How long after an app's removal its claims are sure to exist, so that a task without one has never run.
 const CLAIMS_STAY_MS: u64 = 15_000;
 /// How long after an app's removal its runs are reviewed, unless one is still open.
