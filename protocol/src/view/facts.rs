@@ -71,7 +71,7 @@ impl View<'_> {
     fn user_of_claim(&self, claim: &Claim, run: Option<&str>) -> Option<String> {
         let task = &claim.task;
         if task.app.is_framework() {
-            return self.brain.state().table(&task.app).map(|table| table.user.clone());
+            return self.brain.state().table(&task.app).map(|table| table.header().session.user.clone());
         }
 
         let document = self.brain.documents().get(&task.app)?;

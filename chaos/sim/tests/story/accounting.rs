@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rialto_operations::history::{Batch, RUNS_MAX, Recorder, RunHistoryQuery, RunHistoryRow, RunSelection, Totals};
 use rialto_protocol::Input;
+use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::event::Request;
 use rialto_protocol::model::facts::News;
-use rialto_protocol::model::{Resources, ServiceSpec};
+use rialto_protocol::model::{AppSpec, Resources, ServiceSpec};
 use rialto_sim::duties::runs::{Run, task};
 use rialto_sim::executor::Phase;
+use rialto_sim::holds::job;
 use rialto_sim::test_cluster::{TestCluster, service};
 
 /// The daemon reviews its news this often, in ms.
@@ -214,4 +217,21 @@ fn a_queued_run_has_its_place_and_is_cancelled_by_its_removal() {
     let ended = recorded.ended_runs();
     assert_eq!((ended.len(), ended[0].state.as_str(), ended[0].duration_ms), (1, "cancelled", None));
     assert!(ended[0].waited_ms >= Some(19_000), "{ended:?}");
+}
+
+#[test]
+fn a_place_in_the_queue_follows_the_turns_of_the_users() {
+    let mut cluster = TestCluster::new(4, 2);
+    for (number, user, tasks) in [(1, "ada", 10), (2, "bob", 1)] {
+        let spec = AppSpec { services: [("main".to_string(), job(tasks, 4_000, 600_000))].into(), single_run: false };
+        let request = Request::Deploy { change: ChangeId([number; 16]), author: user.into(), app: user.into(), spec };
+        let reply = cluster.world.call(0, request);
+        assert!(matches!(reply, Some(Ok(_))), "{reply:?}");
+        cluster.run(20_000);
+    }
+
+    // The array has waited for longer, but its user has both machines.
+    let open = cluster.view(1).run_facts(None);
+    let places: BTreeMap<&str, Option<u32>> = open.iter().map(|(run, place)| (run.run.as_str(), *place)).collect();
+    assert_eq!(places, BTreeMap::from([("ada.main", Some(2)), ("bob.main", Some(1))]));
 }
