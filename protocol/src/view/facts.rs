@@ -15,6 +15,9 @@ use crate::model::schedule::instant_of;
 use crate::model::{Claim, Resources};
 use crate::steward::array;
 
+/// The exit code after SIGKILL.
+const KILLED_CODE: i32 = 137;
+
 impl View<'_> {
     /// This machine's claims. `None` after a restart, until the executor has told which tasks still run.
     pub fn claims_to_meter(&self) -> Option<Vec<Arc<Claim>>> {
@@ -42,8 +45,10 @@ impl View<'_> {
             let is_seen = |at: &u64| claim.exit_code.is_some() && !(started_at..*at).contains(&booted_at);
             let ended_at = claim.state.has_ended().then(|| claim.ended_at.filter(is_seen).unwrap_or(started_at));
 
+            let was_killed = claim.exit_code == Some(KILLED_CODE) && !claim.oom_killed;
             let as_of = self.now.wall;
-            let reservation = Reservation { claim: claim.id, user: user.clone(), size, started_at, ended_at, as_of };
+            let user = user.clone();
+            let reservation = Reservation { claim: claim.id, user, size, started_at, ended_at, was_killed, as_of };
             facts.push(Fact::Reservation(owner.clone(), reservation));
         }
         facts
@@ -51,6 +56,13 @@ impl View<'_> {
 
     /// A later namespace of the same name may belong to another tenant, who must not get this app's history.
     fn owner_of_app(&self, app: &AppId) -> Owner {
+        // A framework has no changes, by which the incarnation of another app is known.
+        if app.is_framework()
+            && let Some(table) = self.brain.state().table(app)
+        {
+            return (app.namespace.clone(), table.header().session.incarnation);
+        }
+
         let is_inherited = edits::is_inherited(&self.brain.env, app);
         (app.namespace.clone(), self.incarnation_of(&app.namespace).saturating_sub(u32::from(is_inherited)))
     }
@@ -72,6 +84,10 @@ impl View<'_> {
         // A steward acts for a user, as when it rolls a failed deploy back.
         let latest = document.results().requests().rev().find(|(_, request)| !request.by_steward);
         latest.map(|(_, request)| request.author.clone())
+    }
+
+    pub fn is_this_machine_draining(&self) -> bool {
+        self.brain.index().machines.get(&self.brain.me()).is_some_and(|machine| machine.draining)
     }
 
     /// The number of peers that steward apps. Apps change their stewards when it changes.
@@ -100,13 +116,7 @@ impl View<'_> {
 
     /// The runs of one app or of all in the view's namespace. One that waits for capacity has its place in the queue.
     pub fn run_facts(&self, app: Option<&str>) -> Vec<(RunFact, Option<u32>)> {
-        // Two stewards may each have queued a service for a moment.
-        let mut places: BTreeMap<(&AppId, &str), u32> = BTreeMap::new();
-        for (_, app, service, _) in self.brain.index().queues.of(self.namespace) {
-            let next = places.len() as u32 + 1;
-            places.entry((app, service.as_str())).or_insert(next);
-        }
-
+        let places = self.places_in_queue();
         let mut facts = Vec::new();
         for (app, document) in self.living_of(app).filter(|(app, _)| !app.is_framework()) {
             for run in self.users_runs(document) {
@@ -117,6 +127,20 @@ impl View<'_> {
             }
         }
         facts
+    }
+
+    /// The place of each service that waits in the view's namespace, from 1.
+    fn places_in_queue(&self) -> BTreeMap<(&AppId, &str), u32> {
+        // The users take turns only at the front of a long queue. The rest follows in the order of the ranks.
+        let in_turn = self.brain.env.pending_in(self.namespace, usize::MAX).map(|(entry, _)| entry);
+        let by_rank = self.brain.index().queues.of(self.namespace);
+
+        let mut places = BTreeMap::new();
+        for (_, app, service, _) in in_turn.chain(by_rank) {
+            let next = places.len() as u32 + 1;
+            places.entry((app, service.as_str())).or_insert(next);
+        }
+        places
     }
 
     /// The runs of an app, without those that a peer starts for itself.
