@@ -65,6 +65,9 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
     let project_dir = run.batch.project.clone();
     let requirements = run.batch.pip.clone();
     super::exec::check_terminal(interactive && tty && !detach)?;
+    if count.is_some() {
+        array::require_support(client).await?;
+    }
 
     // Read the project first, so that its refusal leaves no volume behind.
     let mut spec = spec::spec(run, base)?;
@@ -110,7 +113,7 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
     let outcome = async {
         match (lines, count) {
             (Ok(lines), Some(count)) => {
-                Array::new(out, &app, count).follow(lines, Stopping::new(client, &app, signals, deadline)).await
+                Array::new(client, out, &app, count).follow(lines, Stopping::new(client, &app, signals, deadline)).await
             }
             (Ok(lines), None) => {
                 let mut following = Following {

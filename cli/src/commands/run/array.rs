@@ -3,56 +3,72 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use rialto_client::Lines;
-use rialto_protocol::api::{LogLine, TaskRow, listed};
+use rialto_client::{Client, Lines, Part};
+use rialto_protocol::api::{LogLine, TaskRow};
+use rialto_protocol::wire::PROTOCOL_V6;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::outcome::{Stopped, has_ended};
 use super::signals;
 use super::stopping::Stopping;
 use crate::args::Format;
+use crate::commands::job_result::wait_for_runs;
 use crate::commands::logs::{decode, is_mark};
-use crate::commands::ps::state;
 use crate::commands::reminder::SILENCE_MAX;
+use crate::commands::resume::LogPosition;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, one_line, pass, report};
 use crate::whole_lines::{IDLE_MAX, WholeLines};
 
+/// Fails if the peer could not tell the result of an array.
+pub async fn require_support(client: &Client) -> Result<(), Failure> {
+    if client.version().await?["protocol"].as_u64() < Some(PROTOCOL_V6.into()) {
+        return Err(Failure::new(Exit::Refused, "this peer's version lacks --count").hint("upgrade the cluster"));
+    }
+    Ok(())
+}
+
 /// The state of an array that is being followed.
 pub struct Array<'a> {
+    client: &'a Client,
     out: Output,
     app: &'a str,
     count: u32,
-    /// The last reported state of each task, by index.
+    /// The last reported state of each task, by index. It only explains a wait.
     rows: BTreeMap<u32, TaskRow>,
     /// Keeps the lines of different tasks apart.
     lines: WholeLines,
 }
 
 impl<'a> Array<'a> {
-    pub fn new(out: Output, app: &'a str, count: u32) -> Self {
-        Self { out, app, count, rows: BTreeMap::new(), lines: WholeLines::default() }
+    pub fn new(client: &'a Client, out: Output, app: &'a str, count: u32) -> Self {
+        Self { client, out, app, count, rows: BTreeMap::new(), lines: WholeLines::default() }
     }
 
-    /// Prints the output until all tasks have ended. Succeeds only if all of them have.
+    /// Prints the output until all tasks have ended. Succeeds only if the run has.
     pub async fn follow(mut self, mut lines: Lines<LogLine>, mut stopping: Stopping<'_>) -> Result<Exit, Failure> {
         let mut remind_at = Instant::now() + SILENCE_MAX;
-        // Why the stream has ended, if its last line was an error.
-        let mut error: Option<String> = None;
+        let mut position = LogPosition::new(Part::default(), 0);
         loop {
             let printed = tokio::select! {
-                line = lines.next() => match line {
-                    Ok(Some(line)) => {
-                        remind_at = Instant::now() + SILENCE_MAX;
-                        error = if let LogLine::Failed(problem) = &line { Some(one_line(&problem.message)) } else { None };
-                        self.take(line)
+                next = lines.next() => {
+                    remind_at = Instant::now() + SILENCE_MAX;
+                    if LogPosition::is_interruption(&next) {
+                        lines = tokio::select! {
+                            reopened = position.reopen(self.client, self.app) => {
+                                reopened.map_err(|error| self.lost_track(&error.to_string()))?
+                            }
+                            left = stopping.leaves() => return left,
+                        };
+
+                        // A reopened stream has no states.
+                        self.rows.clear();
+                        continue;
                     }
-                    Ok(None) => break,
-                    Err(broken) => {
-                        error = Some(broken.to_string());
-                        break;
-                    }
-                },
+
+                    let Some(line) = next.map_err(|error| self.lost_track(&error.to_string()))? else { break };
+                    position.advance(line).map_or(Ok(()), |new| self.take(new))
+                }
                 () = sleep(IDLE_MAX), if !self.lines.is_empty() => self.flush(),
                 () = sleep_until(remind_at) => {
                     remind_at = Instant::now() + SILENCE_MAX;
@@ -72,16 +88,25 @@ impl<'a> Array<'a> {
         }
         // A closed stdout does not change the result any more.
         let _ = self.flush();
-
-        let has_finished = self.rows.len() == self.count as usize && self.rows.values().all(has_ended);
-        match (error, stopping.why) {
-            (Some(error), _) if !has_finished => {
-                Err(Failure::new(Exit::Own, format!("cannot follow {}: {error}", self.app))
-                    .hint(format!("its tasks may still be running; see `rialto ps {}`", self.app)))
-            }
-            (_, Some(why)) => why.exit(),
-            _ => Ok(self.conclude()),
+        if let Some(why) = stopping.why {
+            return why.exit();
         }
+
+        let result = tokio::select! {
+            result = wait_for_runs(self.client, self.app) => result?,
+            left = stopping.leaves() => return left,
+        };
+        match (stopping.why, result) {
+            (Some(why), _) => why.exit(),
+            (None, Some(Exit::Done)) => Ok(Exit::Done),
+            (None, Some(_)) => Ok(Exit::Task(1)),
+            (None, None) => Err(Failure::new(Exit::Own, format!("{} was removed before it had a result", self.app))),
+        }
+    }
+
+    fn lost_track(&self, why: &str) -> Failure {
+        Failure::new(Exit::Own, format!("cannot follow {}: {why}", self.app))
+            .hint(format!("its tasks may still be running; see `rialto wait {}`", self.app))
     }
 
     fn take(&mut self, line: LogLine) -> io::Result<()> {
@@ -123,32 +148,13 @@ impl<'a> Array<'a> {
     fn remind(&self) {
         let is_running = self.rows.values().any(|row| row.state == "running");
         let reason = self.rows.values().filter(|row| !has_ended(row)).find_map(|row| row.reason.as_deref());
-        if !is_running {
+        if !is_running && !self.rows.is_empty() {
             report(format!(
                 "waiting for the tasks of {} to start: {}",
                 self.app,
                 one_line(reason.unwrap_or("pending"))
             ));
         }
-    }
-
-    /// Reports the tasks that have not succeeded, and returns the exit status.
-    fn conclude(&self) -> Exit {
-        let mut others = Vec::new();
-        for index in 1..=self.count {
-            match self.rows.get(&index) {
-                Some(row) if row.state == "exited" && row.exit_code == Some(0) && !row.lost => {}
-                Some(row) => others.push(format!("{} {}", row.task, state(row))),
-                None => others.push(format!("task {index} has not run")),
-            }
-        }
-        if others.is_empty() {
-            return Exit::Done;
-        }
-
-        let failed = others.len();
-        report(format!("rialto: {failed} of {} tasks did not succeed: {}", self.count, one_line(&listed(others))));
-        Exit::Task(1)
     }
 }
 
@@ -165,29 +171,7 @@ fn with_prefix(prefix: &str, data: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
-
-    #[test]
-    fn an_array_succeeds_only_if_every_task_has_exited_with_0() {
-        let result = |states: &[(&str, i32)]| {
-            let mut array = Array::new(Output { format: Format::Table }, "a", 2);
-            for (index, (state, code)) in (1_u32..).zip(states) {
-                let row = json!({
-                    "task": format!("a.run.{index}"), "app": "a", "service": "run", "slot": index.to_string(),
-                    "state": state, "ports": [], "attempt": 1, "exit_code": code,
-                });
-                array.take(LogLine::State(serde_json::from_value(row).unwrap())).unwrap();
-            }
-            array.conclude()
-        };
-
-        assert_eq!(result(&[("exited", 0), ("exited", 0)]), Exit::Done);
-        assert_eq!(result(&[("exited", 0), ("exited", 3)]), Exit::Task(1));
-        assert_eq!(result(&[("exited", 0), ("stopped", 0)]), Exit::Task(1));
-        assert_eq!(result(&[("exited", 0)]), Exit::Task(1));
-    }
 
     #[test]
     fn each_line_gets_the_prefix() {
