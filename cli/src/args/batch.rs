@@ -64,4 +64,7 @@ pub struct Fetch {
     /// Directory that gets one directory for each task [default: the name of the output directory].
     #[arg(value_name = "DIR")]
     pub dir: Option<PathBuf>,
+    /// Also fetch what failed and cancelled tasks have written.
+    #[arg(long)]
+    pub partial: bool,
 }

@@ -5,6 +5,7 @@
 mod destination;
 mod unpack;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -25,6 +26,8 @@ use destination::{Destination, default_parent};
 const DOWNLOADS_MAX: usize = 4;
 /// The number of chunks that are buffered between a download and the thread that extracts it.
 const CHUNKS_MAX: usize = 8;
+/// Why the output of a failed or cancelled task is left out. A script must not take it for a result.
+const UNSUCCESSFUL: &str = "the task did not succeed; --partial fetches what it has written";
 
 /// What became of one task's output.
 #[derive(Serialize)]
@@ -37,27 +40,44 @@ struct Fetched {
     error: Option<String>,
 }
 
-pub async fn fetch(client: &Client, out: Output, name: &str, dir: Option<PathBuf>) -> Result<Exit, Failure> {
+pub async fn fetch(
+    client: &Client,
+    out: Output,
+    name: &str,
+    dir: Option<PathBuf>,
+    partial: bool,
+) -> Result<Exit, Failure> {
     let outputs = client.outputs(name).await.map_err(of_older_peer)?.data;
     report_unanswered(&outputs.unanswered);
     let path = outputs.tasks.iter().find_map(|task| task.output.as_ref()).map_or("", |output| output.path.as_str());
     let parent = dir.unwrap_or_else(|| default_parent(path));
 
     // One missing output does not keep the others from being fetched.
-    let downloads = stream::iter(&outputs.tasks).map(|task| fetch_task(client, task, &parent));
+    let downloads = stream::iter(&outputs.tasks).map(|task| fetch_task(client, task, &parent, partial));
     let all: Vec<Fetched> = downloads.buffered(DOWNLOADS_MAX).collect().await;
 
+    // A thousand tasks may have the same cause.
+    let mut causes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let mut failed = Vec::new();
     let mut missing = 0_u64;
     for fetched in &all {
         match &fetched.error {
             Some(error) => {
-                report(one_line(&format!("rialto: cannot fetch {}: {error}", fetched.task)));
+                causes.entry(error.as_str()).or_default().push(fetched.task.clone());
                 missing += 1;
             }
             None if !fetched.succeeded => failed.push(fetched.task.clone()),
             None => {}
         }
+    }
+    for (cause, tasks) in causes {
+        report(one_line(&format!("rialto: cannot fetch {}: {cause}", listed(tasks))));
+    }
+    if outputs.may_be_outdated {
+        let machines = listed(outputs.unanswered.iter().cloned());
+        report(one_line(&format!(
+            "rialto: a later run of {name} may be on a machine that does not answer: {machines}"
+        )));
     }
     if !failed.is_empty() {
         report(one_line(&format!("warning: these outputs are of tasks that did not succeed: {}", listed(failed))));
@@ -71,7 +91,7 @@ pub async fn fetch(client: &Client, out: Output, name: &str, dir: Option<PathBuf
         parent.display()
     )));
     out.data(&all, String::new)?;
-    Ok(if missing == 0 { Exit::Done } else { Exit::Failed })
+    Ok(if missing == 0 && !outputs.may_be_outdated { Exit::Done } else { Exit::Failed })
 }
 
 pub async fn discard(client: &Client, out: Output, name: &str) -> Result<Exit, Failure> {
@@ -93,8 +113,9 @@ fn of_older_peer(error: Error) -> Failure {
     needing_upgrade(error, "this peer's version keeps no outputs", "upgrade the cluster")
 }
 
-async fn fetch_task(client: &Client, task: &TaskOutput, parent: &Path) -> Fetched {
+async fn fetch_task(client: &Client, task: &TaskOutput, parent: &Path, partial: bool) -> Fetched {
     let result = match &task.output {
+        Some(_) if !task.succeeded && !partial => Err(UNSUCCESSFUL.to_string()),
         Some(output) => {
             download(client, task, output, parent).await.map_err(|error| format!("from {}: {error}", output.machine))
         }
@@ -111,7 +132,9 @@ async fn fetch_task(client: &Client, task: &TaskOutput, parent: &Path) -> Fetche
 
 /// Brings an output to its directory below `parent`, unless it is there already. Returns that directory.
 async fn download(client: &Client, task: &TaskOutput, output: &StoredOutput, parent: &Path) -> io::Result<PathBuf> {
-    let destination = Destination::new(parent, &task.index, &task.task, &output.claim)?;
+    // Another run with the same name must not replace these results, which may be the last copy.
+    let owner = format!("{}#{}", task.task, output.generation);
+    let destination = Destination::new(parent, &task.index, &owner, &output.claim)?;
     if destination.is_current()? {
         return Ok(destination.dir);
     }

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub async fn job(client: &Client, out: Output, job: Job) -> Result<Exit, Failure> {
     match job {
-        Job::Fetch(fetch) => super::fetch::fetch(client, out, &fetch.name, fetch.dir).await,
+        Job::Fetch(fetch) => super::fetch::fetch(client, out, &fetch.name, fetch.dir, fetch.partial).await,
         Job::Discard { name } => super::fetch::discard(client, out, &name).await,
         Job::Ls { name, all_namespaces, since: Some(since), user } => {
             super::past::runs(client, out, name.as_deref(), all_namespaces, since, user).await.map(|()| Exit::Done)

@@ -76,6 +76,7 @@ fn names(command: &mut CliCommand) -> Vec<(&mut String, usize)> {
         CliCommand::Explain(explain) => vec![&mut explain.name],
         CliCommand::Job(Job::Cancel(cancel)) => vec![&mut cancel.name],
         CliCommand::Job(Job::Dispatch(dispatch)) => vec![&mut dispatch.name],
+        CliCommand::Job(Job::Fetch(fetch)) => vec![&mut fetch.name],
         CliCommand::Job(Job::Ls { name, .. }) => name.iter_mut().collect(),
         CliCommand::Job(Job::Retry(retry)) => vec![&mut retry.name],
         CliCommand::Logs(logs) => vec![&mut logs.name],

@@ -1,11 +1,12 @@
 //! Keeps the output directories of jobs, in `DATA/executor/outputs/NAMESPACE/CLAIM`, and deletes them when they expire.
 //!
 //! Each is laid out like a volume. Its file `label.json` names the attempt, and `ending.json` says how that has ended.
-//! While the task's own directory exists, a symlink in it leads here.
+//! While the task's own directory exists, a symlink in it leads here. Until an output is fetched, the empty file
+//! `DATA/executor/unfetched/NAMESPACE.CLAIM` marks it, so that a machine pool keeps the machine.
 //!
 //! # Invariants
 //!
-//! - An output has no record in the ledger and never affects placement. Each attempt starts with an empty one.
+//! - An output has no record of its own in the ledger and never affects placement. Each attempt starts with an empty one.
 //! - An output is on disk before its ending is written, and stays while its task runs.
 
 use std::collections::BTreeSet;
@@ -75,6 +76,7 @@ pub struct Ending {
 pub struct Outputs {
     root: PathBuf,
     tasks: PathBuf,
+    marks: PathBuf,
 }
 
 /// The output of one attempt.
@@ -83,12 +85,13 @@ pub struct Output {
     pub claim: ClaimId,
     dir: PathBuf,
     task: TaskDir,
+    mark: PathBuf,
 }
 
 impl Outputs {
     /// Refers to the store in a data directory. It is created with its first output.
     pub fn at(data: &Path) -> Self {
-        Self { root: data.join("executor/outputs"), tasks: data.join(TASKS) }
+        Self { root: data.join("executor/outputs"), tasks: data.join(TASKS), marks: data.join("executor/unfetched") }
     }
 
     pub fn exists(&self) -> bool {
@@ -126,6 +129,8 @@ impl Outputs {
             created_at: wall_ms(),
         };
         fs::write(output.dir.join(LABEL), serde_json::to_vec(&label)?)?;
+        fs::create_dir_all(&self.marks)?;
+        fs::write(&output.mark, "")?;
         // The symlink is relative, because the data directory may move.
         symlink(Path::new("../../outputs").join(&task.task.app.namespace).join(claim.hex()), link)?;
         Ok(Some(Mounted { from: output.data(), at: path, read_only: false, fill: false, source: Source::Volume }))
@@ -134,7 +139,25 @@ impl Outputs {
     /// Refers to an output, which need not exist. The name of the namespace must be valid.
     pub fn of(&self, namespace: &str, claim: ClaimId) -> Output {
         let dir = self.root.join(namespace).join(claim.hex());
-        Output { claim, dir, task: TaskDir::at(self.tasks.join(claim.hex())) }
+        let mark = self.marks.join(format!("{namespace}.{}", claim.hex()));
+        Output { claim, dir, task: TaskDir::at(self.tasks.join(claim.hex())), mark }
+    }
+
+    /// Whether an output's task runs, or has succeeded while nobody has fetched the output. It stops at the first such
+    /// mark and deletes the others on its way, so a repeated call is cheap.
+    pub fn has_unfetched(&self) -> bool {
+        let marked = names_in(&self.marks).filter_map(|name| {
+            let (namespace, claim) = name.rsplit_once('.')?;
+            Some(self.of(namespace, ClaimId::from_hex(claim)?))
+        });
+        for output in marked {
+            let may_succeed = output.ending().is_none_or(|ending| ending.exit_code == Some(0) && !ending.stopped);
+            if may_succeed && output.label().is_some() {
+                return true;
+            }
+            let _ = fs::remove_file(&output.mark);
+        }
+        false
     }
 
     /// The namespaces that have had outputs here.
@@ -197,7 +220,15 @@ impl Output {
         }
     }
 
+    /// Records that a user has received the output. That of a running task is still to change.
+    pub fn note_fetch(&self) {
+        if self.ending().is_some() {
+            let _ = fs::remove_file(&self.mark);
+        }
+    }
+
     pub fn delete(&self) -> io::Result<()> {
+        clear(&self.mark)?;
         let going = self.dir.with_extension(GOING);
         match fs::rename(&self.dir, &going) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -279,6 +310,24 @@ mod tests {
         running.task.remove().unwrap();
         outputs.sweep(SystemTime::now(), |_| Some(1)).unwrap();
         assert!(outputs.list("team").is_empty());
+    }
+
+    #[test]
+    fn only_a_possible_result_waits_for_a_fetch() {
+        let data = tempfile::tempdir().unwrap();
+        let outputs = Outputs::at(data.path());
+        let [fetched, failed, discarded] = [1, 2, 3].map(|number| start(&outputs, number));
+        for (output, code) in [(&failed, 3), (&discarded, 0)] {
+            finish(&output.task, Ending { exit_code: Some(code), stopped: false }).unwrap();
+        }
+        discarded.delete().unwrap();
+
+        fetched.note_fetch();
+        finish(&fetched.task, Ending { exit_code: Some(0), stopped: false }).unwrap();
+        assert!(outputs.has_unfetched(), "it was fetched before its end");
+
+        fetched.note_fetch();
+        assert!(!outputs.has_unfetched());
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The output directories of jobs: what machines report about them, and which one is each task's result.
 //!
 //! A machine keeps one directory for each attempt, and the ledger has no record of it. While the ledger has the run,
-//! it names each task's last attempt. Afterwards, the machines' own notes decide.
+//! the judge of runs names each task's attempt and result. Afterwards, the machines' own notes decide.
 //!
 //! # Invariants
 //!
@@ -9,12 +9,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rialto_protocol::api::{TaskRow, has_ended, listed};
+use rialto_protocol::api::{JobRun, JobState, JobTask, listed};
 use rialto_protocol::base::ids::AppId;
-use rialto_protocol::base::time::rfc3339;
 use rialto_protocol::model::limits::REPLICAS_MAX;
+use rialto_protocol::model::schedule::instant_of;
 use rialto_protocol::model::slot::parts;
-use rialto_protocol::view::AppAttempts;
+use rialto_protocol::steward::array;
+use rialto_protocol::view::AppRuns;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,8 @@ pub struct TaskOutputs {
     pub tasks: Vec<TaskOutput>,
     /// The machines that are down or failed to answer.
     pub unanswered: Vec<String>,
+    /// Whether one of those machines may have a later run with this name.
+    pub may_be_outdated: bool,
 }
 
 /// The output directory of one task's last attempt, or the reason why it cannot be fetched.
@@ -38,7 +41,7 @@ pub struct TaskOutput {
     /// The task's index in its run, or its machine for a global job.
     pub index: String,
     pub output: Option<StoredOutput>,
-    /// Whether the attempt has ended by itself with the exit code 0.
+    /// Whether the task has succeeded. The output of any other task may be incomplete.
     pub succeeded: bool,
     /// Why `output` is absent.
     pub error: Option<String>,
@@ -123,10 +126,10 @@ pub enum NoRun {
     Ambiguous(Vec<String>),
 }
 
-/// What is known of the attempts of one task.
+/// What is known of one task.
 #[derive(Default)]
 struct Attempts<'a> {
-    rows: Vec<&'a TaskRow>,
+    judged: Option<&'a JobTask>,
     stored: Vec<&'a StoredOutput>,
 }
 
@@ -135,10 +138,10 @@ struct Attempts<'a> {
 #[doc(hidden)]
 pub fn choose(
     name: Selector<'_>,
-    app: Option<&AppAttempts>,
+    app: Option<&AppRuns>,
     stored: &[StoredOutput],
     unanswered: &[String],
-) -> Result<Vec<TaskOutput>, NoRun> {
+) -> Result<TaskOutputs, NoRun> {
     // An earlier app with the same name may have left outputs too.
     let newest = stored.iter().max_by_key(|output| output.created_at);
     let generation = app.map(|app| app.generation).or(newest.map(|output| output.generation));
@@ -147,36 +150,34 @@ pub fn choose(
 
     let service = only_service(name, app, &stored)?;
     stored.retain(|output| output.service == service);
-    let mut rows: Vec<&TaskRow> = app.into_iter().flat_map(|app| &app.rows).collect();
-    rows.retain(|row| row.service == service && name.covers(&row.service, &row.slot));
+    let runs: Vec<&JobRun> = app.into_iter().flat_map(|app| &app.runs).filter(|run| run.service == service).collect();
 
-    let run = latest_run(&rows, &stored).ok_or(NoRun::Unknown)?;
-    rows.retain(|row| parts(&row.slot).0 == run);
+    let run = latest_run(&runs, &stored).ok_or(NoRun::Unknown)?;
+    let judged = runs.iter().copied().find(|found| found.run.as_deref() == run);
     stored.retain(|output| parts(&output.slot).0 == run);
-
-    // The size of a run shows the tasks of which no trace is left. A stopped job has 0 replicas.
-    let replicas = app.and_then(|app| app.spec.services.get(&service)).map(|spec| spec.replicas);
-    let noted = stored.iter().max_by_key(|output| output.created_at).map(|output| output.count);
-    let count = replicas.filter(|replicas| run.is_none() && *replicas > 0).or(noted);
 
     let mut tasks: BTreeMap<(u32, String), Attempts<'_>> = BTreeMap::new();
     let key = |slot: &str| (parts(slot).1, slot.to_string());
-    for row in rows {
-        tasks.entry(key(&row.slot)).or_default().rows.push(row);
-    }
-    for output in stored {
-        tasks.entry(key(&output.slot)).or_default().stored.push(output);
+    for task in judged.into_iter().flat_map(|run| &run.tasks) {
+        tasks.entry(key(&task.slot)).or_default().judged = Some(task);
     }
 
-    // The slots of a global job are machines, and have no index.
-    let is_numbered = tasks.keys().all(|(index, _)| *index > 0);
-    if let Some(count) = count.filter(|_| is_numbered) {
-        let slots = rialto_protocol::steward::array::slots(run, count.min(REPLICAS_MAX));
-        let mut expected = BTreeMap::new();
-        for slot in slots.filter(|slot| name.covers(&service, slot)) {
-            expected.insert(key(&slot), tasks.remove(&key(&slot)).unwrap_or_default());
+    // The ledger forgets a scheduled run task by task. The noted size shows the tasks of which no trace is left.
+    let is_whole = judged.is_some() && run.and_then(instant_of).is_none();
+    if let Some(last) = stored.iter().max_by_key(|output| output.created_at).filter(|_| !is_whole) {
+        let slots: Vec<String> = match parts(&last.slot).1 {
+            // The slots of a global job are machines, and have no index.
+            0 => stored.iter().map(|output| output.slot.clone()).collect(),
+            _ => array::slots(run, last.count.min(REPLICAS_MAX)).collect(),
+        };
+        for slot in slots.iter().filter(|slot| name.covers(&service, slot)) {
+            tasks.entry(key(slot)).or_default();
         }
-        tasks = expected;
+    }
+    for output in stored {
+        if let Some(task) = tasks.get_mut(&key(&output.slot)) {
+            task.stored.push(output);
+        }
     }
     if tasks.is_empty() {
         return Err(NoRun::Unknown);
@@ -185,8 +186,8 @@ pub fn choose(
     let describe = |((index, slot), attempts): ((u32, String), Attempts<'_>)| {
         let task = format!("{}.{service}.{slot}", name.app);
         let index = if index > 0 { index.to_string() } else { slot };
-        let chosen = match last_row(&attempts.rows) {
-            Some(row) => by_ledger(row, &attempts.stored, unanswered),
+        let chosen = match attempts.judged {
+            Some(judged) => by_ledger(judged, &attempts.stored, unanswered),
             None => by_notes(&attempts.stored, unanswered),
         };
         match chosen {
@@ -194,11 +195,18 @@ pub fn choose(
             Err(error) => TaskOutput { task, index, output: None, succeeded: false, error: Some(error) },
         }
     };
-    Ok(tasks.into_iter().map(describe).collect())
+
+    // The name of a scheduled or requested run is never used again.
+    let is_certain = is_whole || run.is_some() && name.run_or_slot.is_some();
+    Ok(TaskOutputs {
+        tasks: tasks.into_iter().map(describe).collect(),
+        unanswered: unanswered.to_vec(),
+        may_be_outdated: !is_certain && !unanswered.is_empty(),
+    })
 }
 
 /// The one service with outputs that a name covers.
-fn only_service(name: Selector<'_>, app: Option<&AppAttempts>, stored: &[&StoredOutput]) -> Result<String, NoRun> {
+fn only_service(name: Selector<'_>, app: Option<&AppRuns>, stored: &[&StoredOutput]) -> Result<String, NoRun> {
     let mut services: BTreeSet<String> = stored.iter().map(|output| output.service.clone()).collect();
     for (service, spec) in app.into_iter().flat_map(|app| &app.spec.services) {
         if spec.container.options().output_dir.is_some() && name.service.is_none_or(|wanted| wanted == service) {
@@ -212,53 +220,40 @@ fn only_service(name: Selector<'_>, app: Option<&AppAttempts>, stored: &[&Stored
     services.pop_first().ok_or(if app.is_some() { NoRun::Undeclared } else { NoRun::Unknown })
 }
 
-/// The run that has begun last. The inner `None` stands for the service's own slots.
-fn latest_run<'a>(rows: &[&'a TaskRow], stored: &[&'a StoredOutput]) -> Option<Option<&'a str>> {
-    // A task that still waits will start after all others. Times in this format sort as text.
-    let mut starts: Vec<(bool, String, Option<&'a str>)> = Vec::new();
-    for &row in rows {
-        let at = row.accepted_at.as_ref().or(row.ended_at.as_ref()).cloned().unwrap_or_default();
-        starts.push((row.state == "pending", at, parts(&row.slot).0));
-    }
+/// The run that was requested last. The inner `None` stands for the service's own slots.
+fn latest_run<'a>(runs: &[&'a JobRun], stored: &[&'a StoredOutput]) -> Option<Option<&'a str>> {
+    let mut times: BTreeMap<Option<&'a str>, u64> = BTreeMap::new();
     for &output in stored {
-        starts.push((false, rfc3339(output.created_at), parts(&output.slot).0));
+        let run = parts(&output.slot).0;
+        let at = run.and_then(instant_of).unwrap_or(output.created_at);
+        times.entry(run).and_modify(|first| *first = at.min(*first)).or_insert(at);
     }
-    starts.into_iter().max().map(|(.., run)| run)
+    for &run in runs {
+        times.insert(run.run.as_deref(), run.submitted_at_ms);
+    }
+    times.into_iter().max_by_key(|(_, at)| *at).map(|(run, _)| run)
 }
 
-/// The row that stands for a task: one that has not ended, or else that of its outcome, or else the last attempt.
-fn last_row<'a>(rows: &[&'a TaskRow]) -> Option<&'a TaskRow> {
-    rows.iter().copied().max_by_key(|row| (!has_ended(row), row.done, row.state != "superseded", row.attempt))
-}
-
-/// Finds the output of the attempt that the ledger names. Also returns whether the attempt has succeeded.
+/// Finds the output of the attempt that the judge names. Also returns whether the task has succeeded.
 fn by_ledger<'a>(
-    row: &TaskRow,
+    task: &JobTask,
     stored: &[&'a StoredOutput],
     unanswered: &[String],
 ) -> Result<(&'a StoredOutput, bool), String> {
-    let machine = row.machine.as_deref().unwrap_or("its machine");
-    if !has_ended(row) {
-        return Err(format!("the task is still {}", row.state));
+    if !task.state.has_ended() {
+        return Err(format!("the task is still {}", task.state.name()));
     }
-    if row.machine.is_none() {
-        return Err("the task has not run".into());
-    }
-    if row.lost || row.exit_code.is_none() {
-        return Err(format!("the task was lost with {machine}, or never started there"));
-    }
+    let Some(machine) = task.machine.as_deref() else { return Err("the task has not run".into()) };
 
-    // An outcome outlasts its claim.
-    let is_it = |output: &&StoredOutput| match &row.claim {
-        Some(claim) => output.claim == *claim,
-        None => output.attempt == row.attempt && output.machine == machine,
-    };
-    match stored.iter().copied().find(is_it) {
-        Some(output) => Ok((output, row.state == "exited" && row.exit_code == Some(0))),
-        None if unanswered.iter().any(|name| name == machine) => {
+    let has_succeeded = task.state == JobState::Succeeded;
+    let attempts = stored.iter().copied().filter(|output| output.attempt == task.attempt && output.machine == machine);
+    match attempts.max_by_key(|output| output.created_at) {
+        Some(output) if has_succeeded || output.exit_code.is_some() => Ok((output, has_succeeded)),
+        _ if task.exit_code.is_none() => Err(format!("the task was lost with {machine}, or never started there")),
+        _ if unanswered.iter().any(|name| name == machine) => {
             Err(format!("its output is on {machine}, which does not answer"))
         }
-        None => Err(format!("its output is no longer on {machine}")),
+        _ => Err(format!("its output is no longer on {machine}")),
     }
 }
 
@@ -294,7 +289,7 @@ fn by_notes<'a>(stored: &[&'a StoredOutput], unanswered: &[String]) -> Result<(&
 mod tests {
     use std::sync::Arc;
 
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -314,39 +309,69 @@ mod tests {
         }
     }
 
-    fn row(slot: &str, attempt: u32, machine: &str, state: &str) -> TaskRow {
-        let row = json!({
-            "task": format!("sweep.run.{slot}"), "app": "sweep", "service": "run", "slot": slot, "state": state, "ports": [],
-            "attempt": attempt, "machine": machine, "exit_code": (state == "exited").then_some(0),
-        });
-        serde_json::from_value(row).unwrap()
+    fn task(slot: &str, attempt: u32, machine: &str, state: &str) -> Value {
+        json!({
+            "task": format!("sweep.run.{slot}"), "slot": slot, "state": state, "attempt": attempt, "machine": machine,
+            "exit_code": (state != "running").then_some(0),
+        })
     }
 
-    fn app(rows: Vec<TaskRow>) -> AppAttempts {
+    /// An app with one run of these tasks, which was requested at the time 0.
+    fn app(run: Option<&str>, tasks: &[Value]) -> AppRuns {
         let service =
             json!({"image": "host", "replicas": 2, "container": {"network": {"task": {"output_dir": "out"}}}});
         let spec = serde_json::from_value(json!({"services": {"run": service}})).unwrap();
-        AppAttempts { generation: 1, spec: Arc::new(spec), rows }
+        let run = serde_json::from_value(json!({"service": "run", "run": run, "tasks": tasks})).unwrap();
+        AppRuns { generation: 1, spec: Arc::new(spec), runs: vec![run] }
     }
 
     /// For each task, the chosen claim or the error.
-    fn chosen(name: &str, app: Option<&AppAttempts>, stored: &[StoredOutput], unanswered: &[&str]) -> Vec<String> {
+    fn chosen(name: &str, app: Option<&AppRuns>, stored: &[StoredOutput], unanswered: &[&str]) -> Vec<String> {
         let unanswered: Vec<String> = unanswered.iter().map(|name| name.to_string()).collect();
-        let tasks = choose(Selector::of(name), app, stored, &unanswered).unwrap();
+        let tasks = choose(Selector::of(name), app, stored, &unanswered).unwrap().tasks;
         tasks.into_iter().map(|task| task.output.map(|output| output.claim).or(task.error).unwrap()).collect()
     }
 
     #[test]
     fn the_ledger_names_the_attempt_and_its_machine() {
-        let app = app(vec![row("1", 2, "m2", "exited"), row("1", 1, "m1", "failed"), row("2", 1, "m1", "running")]);
+        let app = app(None, &[task("1", 2, "m2", "succeeded"), task("2", 1, "m1", "running")]);
         let all = [stored("1", 1, "m1", None), stored("2", 1, "m1", None), stored("1", 2, "m2", Some(0))];
 
         assert_eq!(chosen("sweep", Some(&app), &all, &[]), ["1/2", "the task is still running"]);
-        assert_eq!(chosen("sweep.run.1", Some(&app), &all[..2], &[]), ["its output is no longer on m2"]);
-        assert_eq!(
-            chosen("sweep.run.1", Some(&app), &all[..2], &["m2"]),
-            ["its output is on m2, which does not answer"]
-        );
+        assert_eq!(chosen("sweep", Some(&app), &all[..2], &[])[0], "its output is no longer on m2");
+        assert_eq!(chosen("sweep", Some(&app), &all[..2], &["m2"])[0], "its output is on m2, which does not answer");
+    }
+
+    #[test]
+    fn the_judge_decides_whether_a_task_has_succeeded() {
+        // The first task was stopped because its gang had succeeded. The second has exited with 0 on its cancellation.
+        let app = app(None, &[task("1", 1, "m1", "succeeded"), task("2", 1, "m1", "cancelled")]);
+        let all = [StoredOutput { stopped: true, ..stored("1", 1, "m1", Some(143)) }, stored("2", 1, "m1", Some(0))];
+
+        let tasks = choose(Selector::of("sweep"), Some(&app), &all, &[]).unwrap().tasks;
+        assert!(tasks[0].succeeded && !tasks[1].succeeded && tasks[1].output.is_some(), "{tasks:?}");
+    }
+
+    #[test]
+    fn a_scheduled_run_that_the_ledger_has_forgotten_can_be_the_latest() {
+        let old = app(Some("20260101t030000z"), &[task("20260101t030000z-1", 1, "m1", "failed")]);
+        let all = [stored("20260101t030000z-2", 9, "m1", Some(0)), stored("20260102t030000z-1", 1, "m1", Some(0))];
+
+        assert_eq!(chosen("sweep", Some(&old), &all, &[])[0], "20260102t030000z-1/1");
+        assert_eq!(chosen("sweep.run.20260101t030000z", Some(&old), &all, &[])[1], "20260101t030000z-2/9");
+    }
+
+    #[test]
+    fn only_the_ledger_or_a_full_name_rules_out_a_later_run_on_a_silent_machine() {
+        let own = [stored("1", 1, "m1", Some(0))];
+        let requested = [stored("raaaaaaa-1", 1, "m1", Some(0))];
+        let is_doubted = |name: &str, app: Option<&AppRuns>, stored: &[StoredOutput]| {
+            choose(Selector::of(name), app, stored, &["m2".to_string()]).unwrap().may_be_outdated
+        };
+
+        assert!(is_doubted("sweep", None, &own) && is_doubted("sweep.run.1", None, &own));
+        assert!(!is_doubted("sweep", Some(&app(None, &[task("1", 1, "m1", "succeeded")])), &own));
+        assert!(is_doubted("sweep.run", None, &requested) && !is_doubted("sweep.run.raaaaaaa", None, &requested));
     }
 
     #[test]
@@ -388,10 +413,10 @@ mod tests {
     fn a_name_must_cover_one_service_with_outputs() {
         let other = StoredOutput { service: "other".into(), ..stored("1", 1, "m1", Some(0)) };
         let both = [stored("1", 1, "m1", Some(0)), other];
-        let refusal = |name, app: Option<&AppAttempts>| choose(Selector::of(name), app, &both, &[]).unwrap_err();
+        let refusal = |name, app: Option<&AppRuns>| choose(Selector::of(name), app, &both, &[]).unwrap_err();
 
         assert_eq!(refusal("sweep", None), NoRun::Ambiguous(vec!["other".into(), "run".into()]));
         assert_eq!(refusal("sweep.web", None), NoRun::Unknown);
-        assert_eq!(refusal("sweep.web", Some(&app(Vec::new()))), NoRun::Undeclared);
+        assert_eq!(refusal("sweep.web", Some(&app(None, &[]))), NoRun::Undeclared);
     }
 }

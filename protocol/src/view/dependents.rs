@@ -248,6 +248,7 @@ impl View<'_> {
             }
         }
         let mut warnings = self.removal_warnings(peer);
+        warnings.extend(self.unfetched_outputs_warning(peer));
         if !emptied.is_empty() {
             let remedy = if is_up { "`rialto volume move`" } else { "`rialto volume restore` from a backup" };
             warnings.push(format!(

@@ -141,6 +141,7 @@ impl View<'_> {
                 survey.report.warnings.push(text);
             }
         }
+        survey.report.warnings.extend(self.unfetched_outputs_warning(peer));
         if !self.is_up_now(peer) && index.claims_of(peer).any(|claim| !claim.state.has_ended()) {
             survey.report.obstacles.push(format!("{} is down, so its tasks cannot be handed over", self.name_of(peer)));
         }

@@ -87,7 +87,7 @@ impl<'a> View<'a> {
 
     /// The volume that keeps a pool from deleting a machine, as a clause. A machine that is up keeps every volume and
     /// copy. One that is down keeps those of which no machine that is up has a complete copy. Anonymous volumes
-    /// count while their machine is up.
+    /// and unfetched outputs count while their machine is up.
     pub fn volume_keeping(&self, peer: &PeerId) -> Option<String> {
         let volumes = &self.brain.index().volumes;
         let kept = volumes.of(peer).filter(|volume| volumes.counts(volume)).find(|volume| {
@@ -97,6 +97,9 @@ impl<'a> View<'a> {
             self.is_up_now(peer) || !has_other_copy
         });
         let Some(kept) = kept else {
+            if self.has_unfetched_outputs(peer) && self.is_up_now(peer) {
+                return Some("it stores outputs that wait for `rialto job fetch` or `rialto job discard`".into());
+            }
             let task = self.anonymous_volume_user(peer).filter(|_| self.is_up_now(peer))?;
             let task = self.titled(&task.app.namespace, task.to_string());
             return Some(format!("it stores an anonymous volume of {task}"));

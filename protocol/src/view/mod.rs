@@ -147,7 +147,7 @@ pub use lookup::{Eligible, LookupError};
 pub use machine_pools::PoolMember;
 pub use names::{AppHosts, NameClient};
 pub use outlook::ServiceOutlook;
-pub use outputs::AppAttempts;
+pub use outputs::AppRuns;
 pub use paths::PathEnd;
 pub use places::Pair;
 pub use pool_demand::Work;

@@ -1,31 +1,51 @@
-//! What the ledger says about the tasks whose output directories a user asks for.
+//! What the ledger says about the output directories of jobs: the runs that they belong to, and the machines that have
+//! unfetched ones.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::View;
-use super::tasks::TaskFilter;
-use crate::api::TaskRow;
+use crate::api::JobRun;
+use crate::base::ids::PeerId;
 use crate::model::AppSpec;
+use crate::model::volume_scan::UNFETCHED_OUTPUTS;
 
-/// An app that exists, with the attempts of its tasks.
+/// An app that exists, with some of its runs.
 #[derive(Clone, Debug)]
-pub struct AppAttempts {
+pub struct AppRuns {
     pub generation: u32,
     pub spec: Arc<AppSpec>,
-    /// The pending tasks and the known attempts. Those of an earlier app with the same name are left out.
-    pub rows: Vec<TaskRow>,
+    /// Each step of a pipeline has a run of its own here, with only its own tasks.
+    pub runs: Vec<JobRun>,
 }
 
 impl View<'_> {
-    /// The app with this name and its attempts, or `None` if the ledger does not have the app.
-    pub fn app_attempts(&self, name: &str) -> Option<AppAttempts> {
-        let (app, document) = self.living_of(Some(name)).next()?;
-        let own = self.claims_of(Some(name)).filter(|entry| entry.claim.task.app == *app);
-        let own: BTreeSet<String> = own.map(|entry| entry.claim.id.hex()).collect();
+    /// The app in a name and the runs under that name, or `None` if the ledger does not have the app.
+    pub fn app_runs(&self, name: &str) -> Option<AppRuns> {
+        let mut parts = name.splitn(3, '.');
+        let (app, only, last) = (parts.next()?, parts.next(), parts.next());
+        let (id, document) = self.living_of(Some(app)).next()?;
 
-        let mut rows = self.tasks(&TaskFilter { app: Some(name.into()), all: true, ..TaskFilter::default() });
-        rows.retain(|row| row.claim.as_ref().is_none_or(|claim| own.contains(claim)));
-        Some(AppAttempts { generation: app.generation, spec: document.spec.clone(), rows })
+        let mut runs = Vec::new();
+        for service in document.spec.services.keys().filter(|service| only.is_none_or(|only| only == *service)) {
+            let rest = last.map(|last| format!(".{last}")).unwrap_or_default();
+            for mut run in self.runs_under(&format!("{app}.{service}{rest}")) {
+                run.tasks.retain(|task| task.service() == service);
+                runs.push(run);
+            }
+        }
+        Some(AppRuns { generation: id.generation, spec: document.spec.clone(), runs })
+    }
+
+    /// Whether a machine has the output of a task that runs, or that has succeeded and was never fetched.
+    pub(super) fn has_unfetched_outputs(&self, peer: &PeerId) -> bool {
+        self.brain.index().volumes.anonymous.has(peer, &UNFETCHED_OUTPUTS)
+    }
+
+    /// The warning for a user who drains or removes such a machine.
+    pub(super) fn unfetched_outputs_warning(&self, peer: &PeerId) -> Option<String> {
+        self.has_unfetched_outputs(peer).then(|| {
+            let machine = self.name_of(peer);
+            format!("{machine} has the only copy of outputs of jobs; run `rialto job fetch` before you remove it")
+        })
     }
 }

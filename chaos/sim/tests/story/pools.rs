@@ -6,6 +6,7 @@ use rialto_protocol::model::namespace::Namespace;
 use rialto_protocol::model::options::Tier;
 use rialto_protocol::model::resources::{CPU_MILLIS, DISK_BYTES, GPU_SHARE, GPUS};
 use rialto_protocol::model::volume::{Content, FileMount, Named, VolumeMount};
+use rialto_protocol::model::volume_scan::VolumeScan;
 use rialto_protocol::model::{Mode, OnLost, Resources, Restart, ServiceSpec, Singleton};
 use rialto_protocol::view::explain::Subject;
 use rialto_sim::World;
@@ -233,6 +234,26 @@ fn an_anonymous_volume_keeps_its_machine_while_its_service_exists() {
         assert!(story.problems().contains("it stores an anonymous volume of db.main.1"), "{}", story.problems());
     }
     story.cluster.deploy("db", vec![("renamed", service(0, 1_000))]);
+    story.wait(60_000, |story| story.machines().is_empty());
+}
+
+#[test]
+fn unfetched_outputs_keep_their_machine() {
+    let mut story = Story::new(7, 1, 3);
+    story.start("other", service(1, 3_500));
+    story.start("sweep", service(1, 1_000));
+    let home = story.cluster.by_machine("sweep").iter().position(|tasks| *tasks == 1).unwrap();
+    let mut scan = VolumeScan::default();
+    scan.has_unfetched_outputs = true;
+    story.cluster.world.report_volumes(home, scan);
+
+    story.cluster.scale("sweep", 0);
+    story.update(|spec| spec.max = 0);
+    story.run(60_000);
+    assert_eq!(story.machines(), vec![home]);
+    assert!(story.problems().contains("it stores outputs that wait for"), "{}", story.problems());
+
+    story.cluster.world.report_volumes(home, VolumeScan::default());
     story.wait(60_000, |story| story.machines().is_empty());
 }
 

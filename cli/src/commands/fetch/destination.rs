@@ -40,7 +40,7 @@ impl Destination {
         match note.split_once(' ') {
             Some((task, claim)) if task == self.task => Ok(claim == self.claim),
             _ => Err(io::Error::other(format!(
-                "{} exists, and is not an output of this task; name another directory",
+                "{} exists, and is not from this run; name another directory",
                 self.dir.display()
             ))),
         }

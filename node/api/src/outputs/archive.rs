@@ -82,6 +82,8 @@ async fn read_here(api: &Shared, claim: ClaimId) -> Result<Response, Problem> {
         if let Err(error) = pack(&output, Chunks(send.clone())) {
             tracing::warn!(%claim, %error, "cannot send an output directory");
             let _ = send.blocking_send(Err(error));
+        } else {
+            output.note_fetch();
         }
     });
     let body = Body::from_stream(ReceiverStream::new(chunks));

@@ -11,9 +11,11 @@ use axum::body::Body;
 use axum::http::Request;
 use rialto_node_base::background::spawn_blocking;
 use rialto_node_task::outputs::{Label, Output, Outputs};
+use rialto_operations::history::RunHistoryQuery;
 use rialto_operations::outputs::{DiscardedOutputs, NoRun, Selector, StoredOutput, TaskOutput, TaskOutputs, choose};
 use rialto_protocol::api::{Envelope, ErrorCode, listed};
 use rialto_protocol::base::ids::PeerId;
+use rialto_protocol::base::time::rfc3339;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -24,6 +26,9 @@ use crate::http::error::Problem;
 use crate::http::extract::{Options, Segment, switch};
 use crate::http::forward::{self, CallError, encode};
 use crate::http::principal::Identity;
+
+/// The history of runs has three copies, so it is complete without this many machines.
+const SILENT_MAX: usize = 2;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -42,8 +47,8 @@ pub async fn list(
 ) -> Result<Json<Envelope<TaskOutputs>>, Problem> {
     let selector = Selector::of(&name);
     check_app_name(selector.app)?;
-    let mut listing = TaskOutputs::default();
     if here {
+        let mut listing = TaskOutputs::default();
         listing.tasks = stored_here(&api, &name).await?.into_iter().map(as_task).collect();
         return api.answer_with(listing).await;
     }
@@ -51,18 +56,33 @@ pub async fn list(
 
     // Read the ledger first. An attempt that has ended by then is among those that its machine reports.
     api.fetch_runs(&name).await;
-    let app_name = selector.app.to_owned();
-    let app = api.read(move |view| view.app_attempts(&app_name)).await?;
+    let whole = name.clone();
+    let app = api.read(move |view| view.app_runs(&whole)).await?;
 
     let path = format!("/v1/outputs/{}?here=true", encode(&name));
     let asked = read_peers::<TaskOutputs>(&api, other_machines(&api).await?, &path).await;
-    listing.unanswered = asked.missing_names();
+    let unanswered = asked.missing_names();
     let mut stored = stored_here(&api, &name).await?;
     stored.extend(asked.answers.into_iter().flat_map(|answer| answer.tasks).filter_map(|task| task.output));
 
-    let chosen = choose(selector, app.as_ref(), &stored, &listing.unanswered);
-    listing.tasks = chosen.map_err(|why| no_run(&name, why, &listing.unanswered))?;
+    let chosen = choose(selector, app.as_ref(), &stored, &unanswered);
+    let mut listing = chosen.map_err(|why| no_run(&name, why, &unanswered))?;
+    if listing.may_be_outdated && unanswered.len() <= SILENT_MAX {
+        listing.may_be_outdated = !is_latest_in_history(&api, selector.app, &listing).await?;
+    }
     api.answer_with(listing).await
+}
+
+/// Whether the history shows that no run of the app was requested after these outputs were begun.
+async fn is_latest_in_history(api: &Shared, app: &str, listing: &TaskOutputs) -> Result<bool, Problem> {
+    let begun_at = listing.tasks.iter().filter_map(|task| Some(task.output.as_ref()?.created_at)).max().map(rfc3339);
+    let mut query = RunHistoryQuery::default();
+    query.app = Some(app.to_string());
+    let Json(history) = crate::history::runs(api.clone(), Options(query)).await?;
+
+    // Times in this format sort as text.
+    let times = history.data.runs.into_iter().filter_map(|run| run.requested_at.or(run.started_at).or(run.ended_at));
+    Ok(times.max().zip(begun_at).is_some_and(|(latest, begun_at)| latest <= begun_at))
 }
 
 /// `DELETE /v1/outputs/{name}`.

@@ -9,6 +9,7 @@ use rialto_node_driver::handle::Handle;
 use rialto_node_executor::Sessions;
 use rialto_node_runner::{Failure, Name, Next, Worker, joined};
 use rialto_node_task::anonymous::AnonymousVolumes;
+use rialto_node_task::outputs::Outputs;
 use rialto_node_task::transfer::on_thread;
 use rialto_protocol::Input;
 use rialto_protocol::base::ids::TaskId;
@@ -95,9 +96,11 @@ impl Scanner {
     async fn scan(&self) -> Result<(bool, BTreeSet<TaskId>), Failure> {
         let recorded = self.cx.read(|view| view.own_volumes()).await?;
         let ((named, anonymous), has_records) = (self.sessions.volume_stores(), !recorded.is_empty());
+        let outputs = Outputs::at(&self.cx.data);
         let scan = blocking(move || {
             let mut scan = named.scan(&recorded);
             scan.anonymous = anonymous.tasks();
+            scan.has_unfetched_outputs = outputs.has_unfetched();
             scan
         });
         let scan = scan.await?;

@@ -5,6 +5,11 @@ use std::collections::BTreeSet;
 use super::Volume;
 use crate::base::ids::{TaskId, VolumeId};
 
+/// Stands for a machine's [unfetched outputs](VolumeScan::has_unfetched_outputs) among its anonymous volumes. No task
+/// has this ID, so an older peer ignores the record.
+#[doc(hidden)]
+pub const UNFETCHED_OUTPUTS: VolumeId = VolumeId(*b"rialto unfetched");
+
 /// The differences between a machine's disks and its ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -19,6 +24,8 @@ pub struct VolumeScan {
     pub anonymous: BTreeSet<TaskId>,
     /// The block volumes that have the files of a copy on the disk, and no `volume` record of this machine.
     pub stray_copies: BTreeSet<VolumeId>,
+    /// Whether the machine has the output directory of a task that runs, or that has succeeded and was never fetched.
+    pub has_unfetched_outputs: bool,
 }
 
 /// The ID of all anonymous volumes of a task. It stays the same across restarts and updates.

@@ -7,23 +7,23 @@ use std::collections::BTreeSet;
 
 use super::ResourceState;
 use crate::base::codec::encode;
-use crate::base::ids::{TaskId, VolumeId};
+use crate::base::ids::VolumeId;
 use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::brain::volumes;
 use crate::ledger::record::{Kind, RecordKey};
 use crate::model::Volume;
 use crate::model::namespace::unqualify;
-use crate::model::volume_scan::{VolumeScan, anonymous_id};
+use crate::model::volume_scan::{UNFETCHED_OUTPUTS, VolumeScan, anonymous_id};
 
 impl ResourceState {
     /// Handles the driver's scan of the disks.
     pub(in crate::brain) fn volumes_scanned(&mut self, env: &mut Env, scan: VolumeScan) {
         scan.forgotten.iter().for_each(|volume| record_found(env, volume));
-        self.unknown_volumes = scan.unknown;
         record_missing(env, &scan.missing);
-        record_anonymous(env, &scan.anonymous);
+        record_anonymous(env, &scan);
         volumes::record_stray_copies(env, &scan.stray_copies);
+        self.unknown_volumes = scan.unknown;
     }
 
     /// Records the volumes that came with a disk, each once its namespace exists. A machine that is alone and has no
@@ -79,11 +79,11 @@ fn record_missing(env: &mut Env, missing: &BTreeSet<VolumeId>) {
 }
 
 /// Records the replicas whose anonymous volumes are here. A global task never moves, so it needs no record.
-fn record_anonymous(env: &mut Env, tasks: &BTreeSet<TaskId>) {
+fn record_anonymous(env: &mut Env, scan: &VolumeScan) {
     let me = env.cx.me();
     let mut gone: BTreeSet<VolumeId> = env.state.index().volumes.anonymous.of(me).collect();
-    for task in tasks.iter().filter(|task| !task.slot.is_empty()) {
-        let id = anonymous_id(task);
+    let of_tasks = scan.anonymous.iter().filter(|task| !task.slot.is_empty()).map(anonymous_id);
+    for id in of_tasks.chain(scan.has_unfetched_outputs.then_some(UNFETCHED_OUTPUTS)) {
         if !gone.remove(&id) {
             env.write_and_apply(Kind::ANONYMOUS_VOLUME, &id.hex(), Some(encode(&())), Urgency::Now);
         }

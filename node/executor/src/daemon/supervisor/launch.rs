@@ -103,7 +103,10 @@ impl Supervisor {
         mounts::require_direct_binds(spec, &mounted)?;
         crate::daemon::shipped::mount(&self.images, spec, &dir, &mut mounted)?;
         mounted.extend(Caches::at(&self.config.data).mount(spec, &image)?);
-        mounted.extend(Outputs::at(&self.config.data).mount(claim, spec, &image)?);
+        if let Some(output) = Outputs::at(&self.config.data).mount(claim, spec, &image)? {
+            mounted.push(output);
+            self.volumes_used.notify_one();
+        }
         mounted.extend(rialto_node_task::backup_source::mount(&self.config.data, spec));
         mounted.extend(rialto_node_task::backup_source::scratch_mounts(&self.config.data, spec));
         let units = self.units_for(claim, spec)?;
