@@ -22,7 +22,7 @@ fn a_sweep_runs_from_a_project_and_its_outputs_come_back() {
     let mut arguments: Vec<&str> = flags.split(' ').collect();
     arguments.extend([project.to_str().unwrap(), "host", "--", "sh", "train.sh"]);
     let run = lab.machine(0).cli(&arguments).unwrap();
-    assert!(run.code == 1 && run.stderr.contains("1 of 4 tasks did not succeed: sweep.run.3"), "{run:?}");
+    assert!(run.code == 1 && run.stderr.contains("sweep.run.3 has failed: exit code 1"), "{run:?}");
     assert!(run.stderr.contains("left out .env, .venv") && run.stdout.contains("4 | trained\n"), "{run:?}");
 
     // The same command works again, and so does one after the run has left the ledger.
@@ -31,7 +31,7 @@ fn a_sweep_runs_from_a_project_and_its_outputs_come_back() {
         if is_removed {
             lab.machine(0).done(&["rm", "--yes", "sweep"]).unwrap();
         }
-        let fetched = lab.machine(0).done(&["job", "fetch", "sweep", dir.to_str().unwrap()]).unwrap();
+        let fetched = lab.machine(0).done(&["job", "fetch", "sweep", dir.to_str().unwrap(), "--partial"]).unwrap();
         assert!(fetched.stderr.contains("did not succeed: sweep.run.3"), "{fetched:?}");
         for index in 1..=4 {
             assert_eq!(fs::read_to_string(dir.join(format!("{index}/index"))).unwrap(), format!("{index}\n"));
@@ -45,7 +45,8 @@ fn a_sweep_runs_from_a_project_and_its_outputs_come_back() {
     lab.machine(0).done(&["job", "discard", "sweep.run.2"]).unwrap();
     let partial = lab.machine(0).cli(&fetch).unwrap();
     assert!(partial.code == 1 && partial.stderr.contains("cannot fetch sweep.run.2"), "{partial:?}");
-    assert!(missing.join("4/index").exists() && !missing.join("2").exists());
+    assert!(partial.stderr.contains("cannot fetch sweep.run.3: the task did not succeed"), "{partial:?}");
+    assert!(missing.join("4/index").exists() && !missing.join("2").exists() && !missing.join("3").exists());
 
     lab.die(2).unwrap();
     let lost = lab.machine(0).cli(&fetch).unwrap();
