@@ -102,7 +102,8 @@ impl View<'_> {
     pub fn run_facts(&self, app: Option<&str>) -> Vec<(RunFact, Option<u32>)> {
         // Two stewards may each have queued a service for a moment.
         let mut places: BTreeMap<(&AppId, &str), u32> = BTreeMap::new();
-        for (_, app, service, _) in self.brain.index().queues.of(self.namespace) {
+        let in_turn = self.brain.env.queue_in_turn(self.namespace).into_iter().flatten();
+        for (_, app, service, _) in in_turn.chain(self.brain.index().queues.of(self.namespace)) {
             let next = places.len() as u32 + 1;
             places.entry((app, service.as_str())).or_insert(next);
         }

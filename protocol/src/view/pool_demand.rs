@@ -58,7 +58,7 @@ impl<'a> View<'a> {
         for namespace in self.brain.index().queues.namespaces() {
             let account = env.shares().map(|shares| shares.account(namespace));
             let mut headroom = account.map(|one| Headroom::under(&one.quota.limit, &one.held)).unwrap_or_default();
-            for ((_, app, service, _), pending) in env.pending_in(namespace, PENDING_MAX) {
+            for ((_, app, service, _), pending) in env.pending_by_rank(namespace, PENDING_MAX) {
                 let Some(mut work) = self.work(app, service, 0).filter(|_| !pending.at_limit) else { continue };
                 let amounts = quota_amounts(&pending.need);
                 work.count = self.unbound_count(&work, pending).min(headroom.copies(&amounts));

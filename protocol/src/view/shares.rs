@@ -58,7 +58,7 @@ impl View<'_> {
             pending_tasks: 0,
             pending: Resources::default(),
         };
-        for (_, pending) in self.brain.env.pending_in(&namespace.name, usize::MAX) {
+        for (_, pending) in self.brain.env.pending_by_rank(&namespace.name, usize::MAX) {
             share.pending_tasks += u64::from(pending.count);
             share.pending.add(&times(&quota_amounts(&pending.need), pending.count));
         }

@@ -105,6 +105,38 @@ fn work_that_keeps_being_preempted_is_a_finding_of_its_namespace() {
     assert!(is_reported(&cluster, "ml") && !is_reported(&cluster, "web"));
 }
 
+/// Deploys an app that has its user's name. `number` makes the change unique.
+fn submit(cluster: &mut TestCluster, number: u8, user: &str, spec: ServiceSpec) {
+    submit_as(cluster, number, (user, user), spec);
+}
+
+fn submit_as(cluster: &mut TestCluster, number: u8, (user, app): (&str, &str), spec: ServiceSpec) {
+    let change = ChangeId([100 + number; 16]);
+    let request = Request::Deploy { change, author: user.into(), app: app.into(), spec: app_of(spec) };
+    let reply = cluster.world.call(0, request);
+    assert!(matches!(reply, Some(Ok(_))), "{reply:?}");
+}
+
+#[test]
+fn users_take_turns_on_the_only_machine_that_suits_them() {
+    let on_first = |tasks: u32| {
+        let constraints = vec!["node.hostname == m0".parse().unwrap()];
+        ServiceSpec { constraints, ..job(tasks, 4_000, 20_000) }
+    };
+    let mut cluster = TestCluster::new(3, 2);
+    submit(&mut cluster, 1, "ada", on_first(60));
+    cluster.run(25_000);
+
+    // An array stays its user's when a colleague changes only its size.
+    submit_as(&mut cluster, 2, ("bob", "ada"), on_first(50));
+    submit(&mut cluster, 3, "bob", on_first(1));
+    cluster.run(5_000);
+
+    let places = cluster.view(0).run_facts(Some("bob"));
+    assert_eq!(places[0].1, Some(1));
+    cluster.wait("the colleague's turn", 30_000, |cluster| cluster.starts("bob") == 1);
+}
+
 #[test]
 fn an_array_does_not_starve_a_colleague() {
     // With the limit only one task runs at a time, so neither user has any running when it ends.
@@ -116,12 +148,6 @@ fn an_array_does_not_starve_a_colleague() {
         if let Some(quota) = &quota {
             cluster.set_quota("default", quota.clone());
         }
-        let submit = |cluster: &mut TestCluster, number: u8, user: &str, spec: ServiceSpec| {
-            let change = ChangeId([100 + number; 16]);
-            let request = Request::Deploy { change, author: user.into(), app: user.into(), spec: app_of(spec) };
-            let reply = cluster.world.call(0, request);
-            assert!(matches!(reply, Some(Ok(_))), "{reply:?}");
-        };
 
         // The array waits long enough to gain a level in the queue.
         submit(&mut cluster, 1, "ada", job(60, 4_000, 20_000));

@@ -30,7 +30,9 @@ impl Agent {
         if self.tied.stale_ms <= env.cx.now().ms {
             let queue = env.state.index().queue.iter().take(SCANNED_MAX);
             let tied = queue.filter(|(_, app, service, steward)| {
-                is_tied_here(env, app, service) && env.steward_of(app) == Some(*steward)
+                is_tied_here(env, app, service)
+                    && env.steward_of(app) == Some(*steward)
+                    && !takes_turns(env, app, service)
             });
             let entries = tied.take(CANDIDATES_MAX).cloned().collect();
             self.tied = TiedServices { entries, stale_ms: env.cx.now().ms + SCAN_MS };
@@ -63,6 +65,12 @@ impl Agent {
         before.is_some_and(|solicit| solicit.priority > priority)
             || env.state.index().queue.iter().take(CANDIDATES_MAX).any(is_rival)
     }
+}
+
+/// Whether a job waits together with other users' work. If it went first, an array could keep a machine to itself.
+fn takes_turns(env: &Env, app: &AppId, service: &str) -> bool {
+    env.queue_in_turn(&app.namespace).is_some()
+        && env.state.desired_service(app, service).is_some_and(|spec| spec.is_batch() && spec.mode != Mode::Global)
 }
 
 /// Whether a service has tasks that only this machine can run. A gang needs other machines too.

@@ -145,6 +145,15 @@ impl Env {
         self.pending_among(namespace, self.queue_in_turn(namespace), most)
     }
 
+    /// Like [`Env::pending_in`], without the turns of users, which leave out the end of a long queue.
+    pub(crate) fn pending_by_rank(
+        &self,
+        namespace: &str,
+        most: usize,
+    ) -> impl Iterator<Item = (&Queued, &Pending)> + use<'_> {
+        self.pending_among(namespace, None, most)
+    }
+
     /// Like [`Env::pending_in`], in the order of `entries`, or without them in the order of the ranks.
     pub(super) fn pending_among<'a>(
         &'a self,

@@ -13,17 +13,20 @@ use crate::base::order::OrderBy;
 use crate::brain::state::Applied;
 use crate::ledger::ChangeValue;
 use crate::ledger::index::{Pending, Queued};
+use crate::ledger::results::Request;
 use crate::membership::State;
 use crate::model::namespace::quota_amounts;
 use crate::model::rank::Rank;
 use crate::model::{ClaimState, Resources};
 use crate::placement::shares::WHOLE;
 
-/// The number of entries in a namespace's queue that take part.
-const ENTRIES_MAX: usize = 1_024;
+/// The number of entries in a namespace's queue that a review reads.
+const ENTRIES_MAX: usize = 10_000;
+/// The number of each user's entries that take part, at one priority. The later ones move up as these start.
+const USER_ENTRIES_MAX: usize = 256;
 /// The pause after a review grows by 1 ms for this many entries and claims, up to [`PAUSE_MAX_MS`].
 const READS_PER_MS: u64 = 4;
-const PAUSE_MAX_MS: u64 = 1_000;
+const PAUSE_MAX_MS: u64 = 2_500;
 /// How long after a change in a namespace the order of its users divides the room under its limit, in ms. Stewards
 /// that know different claims could otherwise each leave that room to the other for ever.
 const LIMIT_TURN_MS: u64 = 15_000;
@@ -98,8 +101,11 @@ impl Review<'_> {
             return Some(user.clone());
         }
 
-        let user = self.earlier_users.remove(app).or_else(|| find_user(self.env, app))?;
-        self.users.insert(app.clone(), user.clone());
+        let (app, user) = match self.earlier_users.remove_entry(app) {
+            Some(known) => known,
+            None => (app.clone(), find_user(self.env, app)?),
+        };
+        self.users.insert(app, user.clone());
         Some(user)
     }
 
@@ -107,16 +113,23 @@ impl Review<'_> {
     fn order(&mut self, namespace: &str) -> Option<Vec<Queued>> {
         let env = self.env;
         self.reads += 1;
-        let pending: Vec<(&Queued, &Pending)> = env.pending_among(namespace, None, ENTRIES_MAX).collect();
+        let pending: Vec<(&Queued, &Pending)> = env.pending_by_rank(namespace, ENTRIES_MAX).collect();
         if pending.len() < 2 {
             return None;
         }
 
         // Waiting raises a rank, so an old array would stay ahead if ranks were compared in place of priorities.
         let mut classes = BTreeMap::new();
+        let mut counts = BTreeMap::new();
         for (entry, tasks) in &pending {
-            let class: &mut Vec<_> = classes.entry((tasks.priority, tasks.need.is_spare())).or_default();
-            class.push((*entry, self.user_of(&entry.1)));
+            let key = (tasks.priority, tasks.need.is_spare());
+            let user = self.user_of(&entry.1);
+            let count: &mut usize = counts.entry((key, user.clone())).or_default();
+            *count += 1;
+            if *count <= USER_ENTRIES_MAX {
+                let class: &mut Vec<_> = classes.entry(key).or_default();
+                class.push((*entry, user));
+            }
         }
         if classes.values().all(|class| class.iter().all(|(_, user)| *user == class[0].1)) {
             return None;
@@ -182,14 +195,17 @@ fn available_to(env: &Env, namespace: &str) -> Resources {
     available
 }
 
-/// The user whose work an app is: the one who has opened the framework, or who has changed the app last.
+/// The user whose work an app is: the one who has opened the framework, or who has given the app its last revision.
 fn find_user(env: &Env, app: &AppId) -> Option<Arc<str>> {
     if app.is_framework() {
         return Some(env.state.table(app)?.header().session.user.as_str().into());
     }
 
     let document = env.state.documents().get(app)?;
-    if let Some((_, request)) = document.results().requests().rfind(|(_, request)| !request.by_steward) {
+
+    // A user who only scales or resumes a colleague's array must not have to wait for it as for their own.
+    let revises = |request: &Request| !request.by_steward && request.targets.values().any(|target| target.is_revised);
+    if let Some((_, request)) = document.results().requests().rfind(|(_, request)| revises(request)) {
         return Some(request.author.as_str().into());
     }
 
@@ -235,7 +251,7 @@ impl Env {
         self.user_turns = UserTurns { queues, users, reviewed, paused_until_ms };
     }
 
-    /// A namespace's queue in the order of its users. `None` if the ranks alone give the order.
+    /// The first entries of each user in a namespace's queue, in turn. `None` if the ranks alone give the order.
     pub(crate) fn queue_in_turn(&self, namespace: &str) -> Option<&[Queued]> {
         self.user_turns.queues.get(namespace).map(|queue| queue.entries.as_slice())
     }

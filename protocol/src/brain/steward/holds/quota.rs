@@ -90,7 +90,7 @@ fn demands_of_others<'a>(env: &Env, shares: &'a Shares, namespace: &str) -> Vec<
     let others = shares.accounts().filter(|(name, _)| *name != namespace);
     let demands = others.map(|(name, account)| {
         let mut demand = account.active.clone();
-        for (_, pending) in env.pending_in(name, DEMANDS_MAX).filter(|(_, pending)| !pending.need.is_spare()) {
+        for (_, pending) in env.pending_by_rank(name, DEMANDS_MAX).filter(|(_, pending)| !pending.need.is_spare()) {
             demand.add(&times(&quota_amounts(&pending.need), pending.count));
         }
         for (resource, amount) in &mut demand.0 {
