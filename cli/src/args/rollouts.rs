@@ -7,7 +7,6 @@ use rialto_protocol::compose;
 
 use crate::human;
 
-use crate::human;
 
 /// Show, pause, resume or promote a rolling update.
 #[derive(Debug, Subcommand)]

@@ -313,7 +313,7 @@ pub(crate) fn shown_slots(
     let retried = document.outcomes_of(name).filter(|outcome| retry::is_retry(outcome));
     let retried: BTreeSet<&String> =
         retried.map(|outcome| &outcome.slot).filter(|slot| array::instant(slot).is_some()).collect();
-    slots.extend(retried.iter().map(|slot| String::clone(slot)));
+    slots.extend(retried.iter().cloned()));
 
     let Some(schedule) = &service.schedule else { return slots };
     let cursor = env.state.cursor(document, name);
