@@ -95,8 +95,12 @@ pub fn has_keys(dir: &Path, node: u64) -> Result<bool, LogError> {
         }
     }
     let stored = replica.store().backup();
-    let reserved = stored.keys().iter().filter(|one| one.key.starts_with(crate::reserved::PREFIX.as_bytes()));
-    Ok(stored.key_count() > reserved.count())
+    // Values have a reserved prefix, but they are clients' data.
+    let own = stored.keys().iter().filter(|one| {
+        one.key.starts_with(crate::reserved::PREFIX.as_bytes())
+            && !one.key.starts_with(crate::values::PREFIX.as_bytes())
+    });
+    Ok(stored.key_count() > own.count())
 }
 
 /// Replaces the damaged log in `dir` with an empty one, and returns the new path of the damaged file. A replica with an

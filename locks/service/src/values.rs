@@ -290,6 +290,23 @@ mod tests {
         }
     }
 
+    /// A peer that joins another cluster abandons its own only if that has no keys.
+    #[test]
+    fn a_value_counts_as_a_key_of_a_client() {
+        let folder = tempfile::tempdir().unwrap();
+        let has_keys = |store: &Store| {
+            crate::bootstrap_with(folder.path(), 1, &Store::from_backup(&store.backup(), 1_780_000_000_000)).unwrap();
+            crate::has_keys(folder.path(), 1).unwrap()
+        };
+
+        let mut store = Store::default();
+        store.apply(&Op::Put(Put { key: b"_rialto/pools/a".to_vec(), ..Put::default() })).unwrap();
+        assert!(!has_keys(&store));
+
+        change(&mut store, "tick", Some("1"), Conditions::default());
+        assert!(has_keys(&store));
+    }
+
     #[test]
     fn pages_continue_within_their_prefix() {
         let mut store = Store::default();
