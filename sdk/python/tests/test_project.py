@@ -94,6 +94,19 @@ def test_calls_run_in_a_copy_of_the_project_also_after_a_crash(peer, tmp_path):
     assert len(list(Path(peer.directory.name).glob("rialto-mock*"))) == 1
 
 
+def test_a_worker_never_holds_a_large_file_in_memory(peer, tmp_path):
+    data = os.urandom((64 << 20) + 1)
+    (tmp_path / "large").write_bytes(data)
+    (tmp_path / "empty").touch()
+
+    with peer.executor(project=tmp_path) as pool:
+        status = pool.submit(Path("/proc/self/status").read_text).result()
+        copy = Path(pool.submit(os.getcwd).result())
+        assert [(copy / name).read_bytes() for name in ["large", "empty"]] == [data, b""]
+    peak_kib = int(status.partition("VmHWM:")[2].split()[0])
+    assert peak_kib << 10 < len(data)
+
+
 def test_which_ignore_file_counts(tmp_path):
     always = {".git/HEAD": "", "a/.git": "", "env/pyvenv.cfg": "", "env/lib": ""}
     files = {"x": "", "y": "", "a/x": "", "a/y": "", "a/z": "", "b/y": "", "b/z": ""}
@@ -179,6 +192,7 @@ def test_the_key_follows_the_files_that_pip_reads(tmp_path, monkeypatch):
     assert key("-r a.txt") != first
     write(tmp_path, {"b.txt": "-e ."})
     assert key("-r a.txt", project="1") != key("-r a.txt", project="2")
+    assert key("-r in-project.txt", project="1") != key("-r in-project.txt", project="2")
 
 
 def test_only_the_image_host_gets_a_volume_for_temporary_files():

@@ -54,7 +54,7 @@ class LocalFiles:
         if option in FILE_OPTIONS and os.path.isfile(path):
             return [option, self._add_requirements(path)]
 
-        if option in _LINKS:
+        if option in (*FILE_OPTIONS, *_LINKS):
             self.uses_project |= ":" not in value and not os.path.isabs(value)
         elif option in _EDITABLE and self._has_project and _is_relative_path(value):
             # The cache is shared, so it must not point to one worker's copy of the project.

@@ -27,6 +27,8 @@ _log = logging.getLogger(__name__)
 # The directories of a worker's copy.
 _MODULES = "modules"
 _PROJECT = "project"
+# A worker holds one part of a file in memory, so a file can be larger than the worker's memory limit.
+_PART_BYTES = 1 << 20
 
 # The container's first process. It ends on SIGTERM, and the kernel reaps the orphans that it inherits.
 KEEPER = """\
@@ -82,9 +84,13 @@ class Shipment:
     def startup(self, further: _worker.Sources) -> list[bytes]:
         """Returns what a worker reads first: its program, its setup and its files."""
         sources = {**self._sources, **further}
-        setup = (sources, secrets.token_hex(8), len(self._entries), self.import_path, self._working_dir)
-        files = (_worker.encode(tuple(entry)) for entry in self._entries)
-        return [_program(_source(_worker)), _worker.encode(setup), b"".join(files)]
+        parts = [
+            _worker.encode((entry.path, entry.mode, entry.content[start : start + _PART_BYTES]))
+            for entry in self._entries
+            for start in range(0, len(entry.content) or 1, _PART_BYTES)
+        ]
+        setup = (sources, secrets.token_hex(8), len(parts), self.import_path, self._working_dir)
+        return [_program(_source(_worker)), _worker.encode(setup), b"".join(parts)]
 
     def _add_module(self, spec: ModuleSpec) -> None:
         # This also refuses extension modules, which were compiled for this computer.

@@ -184,7 +184,8 @@ def _unpack(root: str, name: str, mode: int, content: bytes) -> None:
     if stat.S_ISLNK(mode):
         os.symlink(content, path)
     elif stat.S_ISREG(mode):
-        with open(path, "wb") as file:
+        # A large file arrives in several parts.
+        with open(path, "ab") as file:
             file.write(content)
         os.chmod(path, 0o755 if mode & stat.S_IXUSR else 0o644)
 
