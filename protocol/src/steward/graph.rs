@@ -11,8 +11,8 @@ use crate::ledger::index::{ClaimEntry, Slots};
 use crate::model::job_state::JobState;
 use crate::model::{ClaimState, Condition, Outcome, ServiceSpec};
 
-use super::array;
 use super::run::Job;
+use super::{array, retry};
 
 /// The state of a service that another service depends on.
 pub struct Dependency<'a> {
@@ -28,8 +28,13 @@ pub struct Dependency<'a> {
 }
 
 /// Whether a service has already started at this revision: the last attempt of some task has it. An attempt that
-/// another revision followed belongs to an earlier deploy of the same specification.
+/// another revision followed belongs to an earlier deploy of the same specification. A job begins anew while a task
+/// of its own run is to be retried, because its input may be in the making again.
 pub fn has_begun(revision: u64, claims: &Slots, outcomes: &BTreeMap<String, Outcome>) -> bool {
+    if outcomes.values().any(|outcome| awaits_retry(outcome, claims)) {
+        return false;
+    }
+
     let is_of = |slot: &String| {
         let claimed = claims.get(slot).into_iter().flatten().map(|entry| (entry.claim.attempt, entry.claim.revision));
         let recorded = outcomes.get(slot).filter(|outcome| has_had_task(outcome));
@@ -38,6 +43,13 @@ pub fn has_begun(revision: u64, claims: &Slots, outcomes: &BTreeMap<String, Outc
         attempts().any(|(attempt, of)| Some(attempt) == last && of == revision)
     };
     claims.keys().chain(outcomes.keys()).any(is_of)
+}
+
+/// Whether an outcome is a retry in the job's own run, and no attempt has followed it yet.
+fn awaits_retry(outcome: &Outcome, claims: &Slots) -> bool {
+    retry::is_retry(outcome)
+        && array::parts(&outcome.slot).0.is_none()
+        && claims.get(&outcome.slot).into_iter().flatten().all(|entry| entry.claim.attempt <= outcome.attempt)
 }
 
 /// A task can be cancelled before any machine has accepted it.
@@ -176,6 +188,13 @@ mod tests {
             assert_eq!(unmet(Condition::ServiceHealthy, &other).is_some(), is_down);
             assert_eq!(unmet(Condition::ServiceStarted, &other), None, "it has been started");
         }
+    }
+
+    #[test]
+    fn a_retried_task_waits_for_its_dependencies_again() {
+        let retried = BTreeMap::from([("1".to_string(), retry::outcome("1", 1, None))]);
+        assert!(!has_begun(1, &claims(&[1], false), &retried));
+        assert!(has_begun(1, &claims(&[1, 1], true), &retried));
     }
 
     #[test]
