@@ -38,6 +38,13 @@ pub async fn request(client: &Client, name: &str) -> Result<Changed, Failure> {
 
     // The jobs that depend on a run which has succeeded go on, and the user must learn that.
     let runs = client.runs(name, false).await?.data.runs;
+    if let [run] = runs.as_slice()
+        && run.tasks.is_empty()
+    {
+        let message = format!("nothing to cancel: {} has ended at an earlier step", run.name);
+        return Err(Failure::new(Exit::Refused, one_line(&message)));
+    }
+
     let has_own_result = |run: &JobRun| run.state.has_ended() && run.state != JobState::Cancelled;
     match runs.first().filter(|_| runs.iter().all(has_own_result)) {
         Some(run) => {

@@ -62,7 +62,7 @@ async fn with_active_runs(client: &Client, name: &str, failure: Failure) -> Fail
     }
 
     let runs = client.runs(name, true).await.map(|answer| answer.data.runs).unwrap_or_default();
-    match runs.iter().find(|run| run.run.is_some() && !run.state.has_ended()) {
+    match runs.iter().find(|run| run.run.is_some() && run.counts.queued + run.counts.running > 0) {
         Some(run) => failure.hint(format!("the run {} goes on; end it with `rialto job cancel {name}`", run.name)),
         None => failure,
     }

@@ -29,6 +29,10 @@ impl View<'_> {
         for service in document.spec.services.keys().filter(|service| only.is_none_or(|only| only == *service)) {
             let rest = last.map(|last| format!(".{last}")).unwrap_or_default();
             for mut run in self.runs_under(&format!("{app}.{service}{rest}")) {
+                // A step has no output in a run that has not reached it.
+                if run.tasks.is_empty() {
+                    continue;
+                }
                 run.tasks.retain(|task| task.service() == service);
                 runs.push(run);
             }

@@ -42,15 +42,18 @@ impl View<'_> {
     }
 
     /// Like [`View::runs_of`], for a later step. It includes the runs in which the step still waits for its turn.
+    /// A run in which an earlier step is broken is blocked and has no tasks, so that no older run stands in for it.
     pub(super) fn step_runs_of(&self, document: &Document, name: &str, spec: &ServiceSpec) -> Vec<JobRun> {
         let mut runs = self.runs_of(document, name, spec);
         let first = spec.first_step().and_then(|first| document.spec.services.get_key_value(first));
         let Some((first, first_spec)) = first else { return runs };
 
+        let pipeline = pipeline_of(&self.brain.env, document, name);
         for mut part in self.whole_runs_of(document, first, first_spec) {
             let Some(run) = part.run.clone() else { continue };
             part.tasks.retain(|task| task.service() == name);
-            if part.tasks.is_empty() {
+            let broken = pipeline.as_ref().and_then(|pipeline| pipeline.broken_before(name, &run));
+            if part.tasks.is_empty() && broken.is_none() {
                 continue;
             }
 
@@ -58,6 +61,11 @@ impl View<'_> {
             part.id = cron::run_id(&document.app, name, &run);
             part.service = name.into();
             sum_up(&mut part);
+            if let Some(step) = broken.filter(|_| part.tasks.is_empty()) {
+                part.state = JobState::Queued;
+                part.blocked = true;
+                part.reason = Some(format!("{step} has not succeeded in that run"));
+            }
 
             runs.retain(|other| other.run != part.run);
             runs.push(part);

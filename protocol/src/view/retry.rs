@@ -107,7 +107,7 @@ fn refusal(spec: &ServiceSpec, run: &JobRun, siblings: &[JobRun], count: usize) 
     match spec.schedule.as_ref()?.overlap {
         Overlap::Allow => None,
         Overlap::Forbid => {
-            let active = others.find(|other| !other.state.has_ended())?;
+            let active = others.find(|other| other.counts.queued + other.counts.running > 0)?;
             Some(format!("its schedule forbids overlaps; wait until {} has ended, or cancel it", active.name))
         }
         Overlap::Replace => {

@@ -177,6 +177,23 @@ fn a_step_that_waits_for_its_turn_can_be_cancelled() {
 }
 
 #[test]
+fn an_earlier_success_does_not_stand_in_for_a_step_that_was_not_reached() {
+    let mut cluster = deployed(6, "@yearly", None);
+    cluster.ask(request_run());
+    cluster.run(MINUTE_MS);
+    let latest = |cluster: &TestCluster| -> Vec<(JobState, bool)> {
+        cluster.view(0).runs_named(&format!("{APP}.load")).iter().map(|run| (run.state, run.blocked)).collect()
+    };
+    assert_eq!(latest(&cluster), [(JobState::Succeeded, false)]);
+
+    cluster.deploy(APP, steps("@yearly", FAILS));
+    let change = ChangeId([98; 16]);
+    cluster.ask(Request::Run { change, author: "test".into(), app: APP.into(), service: "extract".into() });
+    cluster.run(ENDED_MS);
+    assert_eq!(latest(&cluster), [(JobState::Queued, true)]);
+}
+
+#[test]
 fn a_requested_run_goes_through_all_steps_despite_a_deploy() {
     let mut cluster = deployed(4, "@yearly", None);
     cluster.ask(request_run());
