@@ -99,7 +99,8 @@ class App:
             late = (task for task in latest if task.state != "running" or task.health not in (None, "healthy"))
             return next((describe(task) for task in late if task.exit_code != 0 and task.state != "stopped"), None)
 
-        target, what = path("apps", self.name, "wait"), f"{self.name} to {'have' if until == 'succeeded' else 'be'} {until}"
+        target = path("apps", self.name, "wait")
+        what = f"{self.name} to {'have' if until == 'succeeded' else 'be'} {until}"
         deadline = Deadline(timeout)
         if self._is_unreported:
             result = self._wait_for_result(service, timeout, what, why)
