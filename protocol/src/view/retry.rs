@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::View;
-use crate::api::{JobRun, JobState, JobTask};
+use crate::api::{JobRun, JobState, JobTask, TaskCounts};
 use crate::effect::RequestError;
 use crate::model::{Guard, Overlap, ServiceSpec};
 use crate::steward::retry::{TASKS_MAX, last_attempt};
@@ -47,7 +47,7 @@ impl View<'_> {
 
             let siblings = self.runs_under(&format!("{}.{}", run.app, run.service));
             let whole = siblings.iter().find(|other| other.id == run.id).unwrap_or(run);
-            let refused = refusal(spec, whole, &siblings, tasks.len()).or_else(|| self.step_refusal(document, run));
+            let refused = refusal(spec, whole, &siblings, run.counts).or_else(|| self.step_refusal(document, run));
             if let Some(refusal) = refused {
                 return Err(RequestError::Invalid(format!("cannot retry {}: {refusal}", run.name)));
             }
@@ -87,8 +87,8 @@ impl View<'_> {
     }
 }
 
-/// Why `count` tasks of `run` cannot run again. `siblings` are all runs of its job, oldest first.
-fn refusal(spec: &ServiceSpec, run: &JobRun, siblings: &[JobRun], count: usize) -> Option<String> {
+/// Why a part of `run` with the counts `named` cannot run again. `siblings` are all runs of its job, oldest first.
+fn refusal(spec: &ServiceSpec, run: &JobRun, siblings: &[JobRun], named: TaskCounts) -> Option<String> {
     let job = format!("{}.{}", run.app, run.service);
     if spec.guard() == Some(Guard::Once) {
         return Some(format!("with exactly_once, a run never starts twice; start another with `rialto job run {job}`"));
@@ -99,7 +99,7 @@ fn refusal(spec: &ServiceSpec, run: &JobRun, siblings: &[JobRun], count: usize) 
 
     // Replicas would start every task that the stop has cancelled.
     let is_stopped = spec.replicas == 0 && run.run.is_none();
-    if is_stopped && !spec.gang && count < (run.counts.cancelled as usize).min(TASKS_MAX) {
+    if is_stopped && !spec.gang && named.cancelled + named.running < run.counts.cancelled + run.counts.running {
         return Some(format!("the job is stopped; retry its whole run with `rialto job retry {job}`"));
     }
 

@@ -89,6 +89,19 @@ fn only_the_failed_tasks_run_again_and_only_once_for_a_repeated_request() {
 }
 
 #[test]
+fn the_retry_of_a_failed_task_does_not_resume_a_stopped_one() {
+    let mut cluster = TestCluster::new(1, 1);
+    cluster.deploy(APP, vec![("main", job(2, HOUR_MS))]);
+    end_tasks(&mut cluster, &[Some(1), None]);
+    cluster.scale(APP, 0);
+    cluster.run(30_000);
+
+    assert!(cluster.view(0).tasks_to_retry("sweep.main.1", false).is_err());
+    assert!(cluster.view(0).tasks_to_retry("sweep.main.2", false).is_ok());
+    assert!(cluster.view(0).tasks_to_retry(JOB, false).is_ok());
+}
+
+#[test]
 fn a_rollback_that_changes_only_a_limit_repeats_nothing() {
     let mut cluster = TestCluster::new(2, 2);
     let other = ServiceSpec { image: "other".into(), ..job(1, HOUR_MS) };
