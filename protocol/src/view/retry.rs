@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::View;
 use crate::api::{JobRun, JobState, JobTask, TaskCounts};
 use crate::effect::RequestError;
-use crate::model::{Guard, Overlap, ServiceSpec};
+use crate::model::{AppSpec, Guard, Overlap, ServiceSpec};
 use crate::steward::retry::{TASKS_MAX, last_attempt};
 
 /// What a retry concerns.
@@ -48,7 +48,7 @@ impl View<'_> {
             let siblings = self.runs_under(&format!("{}.{}", run.app, run.service));
             let whole = siblings.iter().find(|other| other.id == run.id).unwrap_or(run);
             let refused = refusal(spec, whole, &siblings, run.counts).or_else(|| self.step_refusal(document, run));
-            if let Some(refusal) = refused {
+            if let Some(refusal) = refused.or_else(|| unsized_refusal(&document.spec, run, &tasks)) {
                 return Err(RequestError::Invalid(format!("cannot retry {}: {refusal}", run.name)));
             }
 
@@ -85,6 +85,14 @@ impl View<'_> {
         let own = self.runs_under(name).into_iter().find(|run| run.name == name && has_failures(run));
         own.map_or(latest, |own| vec![own])
     }
+}
+
+/// Refuses the tasks of a stopped schedule that have never started. Without replicas, an array would run as one task.
+fn unsized_refusal(spec: &AppSpec, run: &JobRun, tasks: &[JobTask]) -> Option<String> {
+    let is_stopped =
+        |name: &str| spec.services.get(name).is_some_and(|job| job.replicas == 0 && job.schedule.is_some());
+    let step = tasks.iter().find(|task| task.machine.is_none() && is_stopped(task.service()))?.service();
+    Some(format!("{step} is stopped; run `rialto start {}` first", run.app))
 }
 
 /// Why a part of `run` with the counts `named` cannot run again. `siblings` are all runs of its job, oldest first.

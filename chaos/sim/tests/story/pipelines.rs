@@ -177,6 +177,20 @@ fn a_step_that_waits_for_its_turn_can_be_cancelled() {
 }
 
 #[test]
+fn a_stopped_step_is_retried_only_when_it_has_its_size_again() {
+    let mut cluster = deployed(5, "@yearly", None);
+    cluster.ask(request_run());
+    await_step(&mut cluster, "extract");
+    cluster.scale(APP, 0);
+    cluster.run(MINUTE_MS);
+    assert!(cluster.view(0).tasks_to_retry(APP, false).is_err());
+
+    cluster.deploy(APP, steps("@yearly", WORKS));
+    cluster.run(5_000);
+    assert_eq!(cluster.view(0).tasks_to_retry(APP, false).unwrap().tasks["transform"].len(), 2);
+}
+
+#[test]
 fn an_earlier_success_does_not_stand_in_for_a_step_that_was_not_reached() {
     let mut cluster = deployed(6, "@yearly", None);
     cluster.ask(request_run());
