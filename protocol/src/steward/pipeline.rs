@@ -430,8 +430,15 @@ fn read_step<'a>(document: &'a Document, name: &'a str, names: &[&str], facts: &
 
     // A run keeps the size that it began with, which its claims or its request state.
     let mut sizes: BTreeMap<&str, Option<u32>> = BTreeMap::new();
-    for run in document.outcomes_of(name).filter_map(|outcome| array::parts(&outcome.slot).0) {
+    let mut implied: BTreeMap<&str, u32> = BTreeMap::new();
+    for outcome in document.outcomes_of(name) {
+        let (Some(run), index) = array::parts(&outcome.slot) else { continue };
         sizes.insert(run, None);
+
+        // A task can be cancelled before either exists. Its slot must remain one of the run's, whatever the count is now.
+        let least = if outcome.slot == run { 1 } else { spec.run_size().max(index).max(2) };
+        let size = implied.entry(run).or_default();
+        *size = least.max(*size);
     }
     for (slot, entries) in claims {
         if let Some(run) = array::parts(slot).0 {
@@ -447,7 +454,7 @@ fn read_step<'a>(document: &'a Document, name: &'a str, names: &[&str], facts: &
     let mut tallies = BTreeMap::new();
     for (run, size) in sizes {
         let is_requested = requested.is_some_and(|runs| runs.contains_key(run));
-        let size = size.unwrap_or_else(|| spec.run_size());
+        let size = size.or_else(|| implied.get(run).copied()).unwrap_or_else(|| spec.run_size());
         tallies.insert(run.to_string(), tally(&job, run, size, is_requested, facts.now));
     }
 

@@ -67,12 +67,12 @@ impl Scene {
     }
 
     fn record(&mut self, step: &str, slot: &str, revision: u64, exit_code: Option<i32>, reason: Option<String>) {
-        let slot = slot.to_string();
+        let (batch, slot) = (slot.to_string(), slot.to_string());
         let outcome =
             Outcome { slot, revision, attempt: 1, exit_code, lost: false, reason, ended_at: None, machine: None };
         let outcomes = BTreeMap::from([(step.to_string(), vec![outcome])]);
 
-        let edit = Edit::Outcomes { batch: step.into(), by: "test".into(), outcomes, cursors: BTreeMap::new() };
+        let edit = Edit::Outcomes { batch, by: "test".into(), outcomes, cursors: BTreeMap::new() };
         self.document.edit(editor(), &edit);
     }
 
@@ -138,6 +138,21 @@ fn a_broken_step_ends_the_run_when_the_other_branch_has_ended() {
         scene.run("c", &run, &[Some(0), Some(0)]);
         assert_eq!(scene.pipeline().stages(&run), [Stage::Succeeded, Stage::Broken, Stage::Succeeded, Stage::Blocked]);
         assert_eq!(scene.due("a").settled, FIRST);
+    }
+}
+
+#[test]
+fn a_cancelled_step_stays_so_when_its_count_changes() {
+    for (size, replicas) in [(1, 2), (2, 1)] {
+        let mut scene = Scene::new(Overlap::Allow);
+        let run = slot_of(FIRST);
+        scene.run("a", &run, &[Some(0)]);
+        for slot in array::slots(Some(&run), size) {
+            scene.record("c", &slot, 0, None, Some(Outcome::cancellation_reason("ada")));
+        }
+
+        scene.edit("c", |step| step.replicas = replicas);
+        assert_eq!(scene.pipeline().stages(&run)[2], Stage::Broken, "from {size} to {replicas}");
     }
 }
 

@@ -24,7 +24,7 @@ impl<C: ClusterState> Pass<'_, C> {
             if due.is_some_and(|due| self.is_replaced(run_at, due)) {
                 self.replace_retry(held, plan);
             } else {
-                self.reconcile_slot(&held.slot, self.size_of_run(&held.slot), None, count, plan);
+                self.reconcile_slot(&held.slot, self.size_of_run(&held.slot, due), None, count, plan);
             }
         }
         slots
@@ -58,11 +58,12 @@ impl<C: ClusterState> Pass<'_, C> {
     }
 
     /// The number of tasks that a slot's run began with.
-    fn size_of_run(&self, slot: &str) -> u32 {
+    fn size_of_run(&self, slot: &str, due: Option<&Due>) -> u32 {
         let run = array::parts(slot).0;
         let requested = self.work.runs.zip(run).and_then(|(runs, run)| runs.get(run)).map(|run| run.size);
         let claimed = self.entries(slot).iter().map(|entry| entry.claim.of).max();
+        let scheduled = due.zip(array::instant(slot)).map(|(due, instant)| due.size(instant, self.work.spec));
 
-        requested.or(claimed).filter(|size| *size > 0).unwrap_or_else(|| self.work.spec.run_size())
+        requested.or(claimed).filter(|size| *size > 0).or(scheduled).unwrap_or_else(|| self.work.spec.run_size())
     }
 }
