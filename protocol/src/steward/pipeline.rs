@@ -180,11 +180,17 @@ impl<'a> Pipeline<'a> {
         }
 
         let newest = times.values().map(|at| pipeline.past(*at)).max().unwrap_or(0);
+        let advanced = times.iter().filter(|(name, _)| pipeline.ended(name) > 0);
+        let newest_advanced = advanced.map(|(_, at)| pipeline.past(*at)).max().unwrap_or(0);
+
         let mut runs = BTreeMap::new();
         for (name, at) in times {
             let is_scheduled = instant_of(name).is_some();
             let is_replaced = schedule.overlap == Overlap::Replace && at < newest;
-            let is_left_behind = is_scheduled && at <= pipeline.settled() && !pipeline.may_resume(name, at);
+            let is_left_behind = match is_scheduled {
+                true => at <= pipeline.settled() && !pipeline.may_resume(name, at),
+                false => pipeline.was_idle_before(name, at, newest_advanced),
+            };
 
             let stages = pipeline.stages_of(name, at, is_replaced || is_left_behind, facts.jumps_gates);
             runs.insert(name.to_string(), Run { at, is_scheduled, stages });
@@ -213,6 +219,13 @@ impl<'a> Pipeline<'a> {
     /// run may have lost claims, so its finished steps could look as if they had never started.
     fn may_resume(&self, name: &str, instant: u64) -> bool {
         self.tallies(name).any(|tally| tally.has_outcomes) && self.is_last_settled(instant)
+    }
+
+    /// Whether the run that was requested `at` has had no task since well before the time `later`. No cursor passes such
+    /// a run, so a deploy that removes its broken step would otherwise continue it, however old it is.
+    fn was_idle_before(&self, run: &str, at: u64, later: u64) -> bool {
+        let is_idle = self.tallies(run).all(|tally| !tally.is_owed && tally.counts.running == 0);
+        is_idle && self.ended(run).max(at).saturating_add(LATE_MS) < later
     }
 
     fn tallies(&self, run: &str) -> impl Iterator<Item = &Tally> {

@@ -257,6 +257,23 @@ fn a_requested_run_goes_through_all_steps_and_counts_for_the_overlap_policy() {
 }
 
 #[test]
+fn a_removed_dependency_continues_no_request_that_a_later_run_has_followed() {
+    let mut scene = Scene::new(Overlap::Allow);
+    scene.wall = FIRST - HOUR_MS;
+    for (step, codes) in [("a", &[Some(0)][..]), ("b", &[Some(3)][..]), ("c", &[Some(0), Some(0)][..])] {
+        let request = RequestedRun { at: scene.wall, size: codes.len() as u32 };
+        scene.document.runs.insert(step.into(), [(REQUEST.to_string(), request)].into());
+        scene.run(step, REQUEST, codes);
+    }
+    scene.edit("d", |step| step.depends_on.retain(|other, _| other != "b"));
+    assert_eq!(scene.pipeline().releases().len(), 1);
+
+    scene.wall = FIRST;
+    scene.run("a", &slot_of(FIRST), &[Some(0)]);
+    assert!(scene.pipeline().releases().is_empty());
+}
+
+#[test]
 fn only_the_claims_of_open_and_latest_runs_are_needed() {
     let mut scene = Scene::new(Overlap::Allow);
     let times = [FIRST, SECOND, SECOND + FIRST];
