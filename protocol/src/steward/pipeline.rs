@@ -221,7 +221,7 @@ impl<'a> Pipeline<'a> {
         self.tallies(name).any(|tally| tally.has_outcomes) && self.is_last_settled(instant)
     }
 
-    /// Whether the run that was requested `at` has had no task since well before the time `later`. No cursor passes such
+    /// Whether a run that was requested `at` has been idle since well before the time `later`. No cursor passes such
     /// a run, so a deploy that removes its broken step would otherwise continue it, however old it is.
     fn was_idle_before(&self, run: &str, at: u64, later: u64) -> bool {
         let is_idle = self.tallies(run).all(|tally| !tally.is_owed && tally.counts.running == 0);
@@ -448,7 +448,7 @@ fn read_step<'a>(document: &'a Document, name: &'a str, names: &[&str], facts: &
         let (Some(run), index) = array::parts(&outcome.slot) else { continue };
         sizes.insert(run, None);
 
-        // A task can be cancelled before either exists. Its slot must remain one of the run's, whatever the count is now.
+        // A task can be cancelled before either exists. Its slot must stay in the run, whatever the count is now.
         let least = if outcome.slot == run { 1 } else { spec.run_size().max(index).max(2) };
         let size = implied.entry(run).or_default();
         *size = least.max(*size);
