@@ -191,6 +191,21 @@ fn a_stopped_step_is_retried_only_when_it_has_its_size_again() {
 }
 
 #[test]
+fn a_request_runs_all_tasks_of_a_stopped_first_step() {
+    let mut cluster = TestCluster::new(7, 1);
+    let mut services = steps("@yearly", WORKS);
+    services[0].1.replicas = 3;
+    cluster.deploy(APP, services);
+    cluster.run(1_000);
+    cluster.scale(APP, 0);
+    cluster.run(1_000);
+
+    cluster.ask(request_run());
+    cluster.run(MINUTE_MS);
+    assert_eq!(cluster.starts(APP), 3);
+}
+
+#[test]
 fn an_earlier_success_does_not_stand_in_for_a_step_that_was_not_reached() {
     let mut cluster = deployed(6, "@yearly", None);
     cluster.ask(request_run());

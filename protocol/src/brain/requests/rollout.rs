@@ -3,7 +3,7 @@
 use super::shipped::check_shipped;
 use super::{Admitted, Origin, Requests, log_warnings};
 use crate::base::ids::AppId;
-use crate::brain::edits::Releases;
+use crate::brain::edits::{Releases, stopped_services};
 use crate::brain::env::Env;
 use crate::brain::steward;
 use crate::effect::{Reply, RequestError};
@@ -37,16 +37,22 @@ impl Requests {
                 app.name
             )));
         }
+
+        // The later steps of a pipeline need all tasks of the first, also while its schedule is stopped.
+        let mut size = spec.run_size();
+        if spec.replicas == 0 && !env.state.documents()[&app].spec.steps_of(service).is_empty() {
+            size = stopped_services(env, &app).get(service).map_or(size, |stopped| stopped.replicas.max(1));
+        }
+
         let unfinished = unfinished_runs(env, &app);
-        if unfinished + u64::from(spec.run_size()) > u64::from(REPLICAS_MAX) && !env.state.is_made(&app, &origin.change)
-        {
+        if unfinished + u64::from(size) > u64::from(REPLICAS_MAX) && !env.state.is_made(&app, &origin.change) {
             return Err(RequestError::Denied(format!(
                 "earlier runs of {} have {unfinished} unfinished tasks, and the limit is {REPLICAS_MAX}; wait until \
                  they finish",
                 app.name
             )));
         }
-        let asked = RequestedRun { at: env.majority_now().wall, size: spec.run_size() };
+        let asked = RequestedRun { at: env.majority_now().wall, size };
         let edit = Edit::Run { service: service.into(), id: run_name(&origin.change), asked };
         self.change(env, origin, app, &edit, "dispatched")
     }
