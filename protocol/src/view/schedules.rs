@@ -55,7 +55,12 @@ impl View<'_> {
             (ended_at, build!(RunResult { task, succeeded, cancelled: false, exit_code, reason, ended_at: at }))
         };
         let slots = self.brain.index().slots(&document.app, name);
-        let scheduled = slots.and_then(|slots| last_result(service, slots, now)).map(|entry| {
+        let recorded = last_dispatched(document, name);
+
+        // An outcome of the same run is a cancellation or a failed retry, which no success of another task makes good.
+        let recorded_run = recorded.and_then(|outcome| array::instant(&outcome.slot));
+        let deciding = slots.and_then(|slots| last_result(service, slots, now));
+        let scheduled = deciding.filter(|entry| array::instant(&entry.claim.task.slot) != recorded_run).map(|entry| {
             let claim = &entry.claim;
             let reason = if claim.oom_killed {
                 "out of memory".into()
@@ -64,7 +69,7 @@ impl View<'_> {
             };
             result(&claim.task.slot, claim.exit_code, reason, claim.ended_at)
         });
-        let dispatched = last_dispatched(document, name).map(|one| {
+        let dispatched = recorded.map(|one| {
             let reason = ending(one.exit_code, one.reason.as_deref());
             let (ended_at, mut found) = result(&one.slot, one.exit_code, reason, one.ended_at);
             found.cancelled = !found.succeeded && one.is_cancelled();

@@ -166,6 +166,28 @@ fn the_latest_scheduled_run_can_be_retried_at_once_and_hours_later() {
 }
 
 #[test]
+fn a_run_that_a_new_schedule_cuts_short_is_cancelled_and_can_be_retried() {
+    let array = |cron: &str| {
+        let schedule = Some(Schedule { cron: cron.into(), ..Schedule::default() });
+        let mut array = ServiceSpec { schedule, ..job(2, HOUR_MS) };
+        array.batch.parallelism = 1;
+        array
+    };
+    let mut cluster = TestCluster::new(4, 1);
+    cluster.deploy(APP, vec![("main", array("* * * * *"))]);
+    end_tasks(&mut cluster, &[None]);
+    cluster.deploy(APP, vec![("main", array("@yearly"))]);
+    end_tasks(&mut cluster, &[Some(0)]);
+
+    assert_eq!(state(&cluster, JOB), Some(JobState::Cancelled));
+    assert!(cluster.view(0).schedules().schedules[0].last_run.as_ref().is_some_and(|run| run.cancelled));
+
+    retry(&mut cluster, JOB, 1, None);
+    end_tasks(&mut cluster, &[Some(0)]);
+    assert_eq!((starts(&cluster), state(&cluster, JOB)), (vec![1, 1], Some(JobState::Succeeded)));
+}
+
+#[test]
 fn a_lost_task_of_a_single_run_is_retried_on_another_machine() {
     let mut cluster = TestCluster::new(5, 3);
     single_run(&mut cluster, APP, 1, ServiceSpec { on_lost: OnLost::Retry(0), ..job(1, HOUR_MS) });

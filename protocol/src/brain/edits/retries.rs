@@ -1,5 +1,6 @@
 //! Adds retries to a change of an app's services. They share that change, so that no task runs again with its old
-//! limits, and no deploy fails for a task that it has given more.
+//! limits, and no deploy fails for a task that it has given more. A change of a schedule likewise cancels the tasks that
+//! it keeps from starting.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,12 +8,14 @@ use super::Purpose;
 use crate::api::listed;
 use crate::base::ids::{AppId, PeerId, hex};
 use crate::brain::env::Env;
+use crate::brain::steward::shown_slots;
 use crate::ledger::index::Slots;
 use crate::ledger::{Document, Edit};
 use crate::model::job_state::JobState;
 use crate::model::{AppSpec, Mode, Outcome, ServiceSpec};
 use crate::steward::run::Job;
 use crate::steward::{array, retry};
+use crate::wire::PROTOCOL_V6;
 
 /// By service, the outcomes that make its tasks run again.
 pub(in crate::brain) type Retries = BTreeMap<String, Vec<Outcome>>;
@@ -24,14 +27,67 @@ pub(in crate::brain) fn retry_edit(env: &mut Env, outcomes: Retries) -> Edit {
     Edit::Outcomes { batch, by, outcomes, cursors: BTreeMap::new() }
 }
 
-/// The retries that go with an edit, if it has any.
+/// The retries and cancellations that go with an edit, if it has any.
 pub(super) fn note_for(env: &mut Env, app: &AppId, edit: &Edit, purpose: Purpose) -> Option<Edit> {
-    let (Edit::Spec(spec) | Edit::Again(spec)) = edit else { return None };
-    let retries = match purpose {
-        Purpose::Retry(retries) => retries.clone(),
-        _ => for_changed_limits(env, env.state.documents().get(app)?, spec),
+    let mut outcomes = match (edit, purpose) {
+        (Edit::Spec(_) | Edit::Again(_), Purpose::Retry(retries)) => retries.clone(),
+        (Edit::Spec(spec) | Edit::Again(spec), _) => for_changed_limits(env, env.state.documents().get(app)?, spec),
+        (Edit::Replicas { .. }, _) => Retries::new(),
+        _ => return None,
     };
-    if retries.is_empty() { None } else { Some(retry_edit(env, retries)) }
+
+    let document = env.state.documents().get(app)?;
+    let mut room = retry::TASKS_MAX.saturating_sub(outcomes.values().map(Vec::len).sum());
+    for (name, deployed) in document.spec.services.iter().filter(|(name, one)| ends_schedule(edit, name, one)) {
+        let cancelled = abandoned_tasks(env, document, name, deployed, room);
+        room -= cancelled.len();
+        if !cancelled.is_empty() {
+            outcomes.entry(name.clone()).or_default().extend(cancelled);
+        }
+    }
+    if outcomes.is_empty() { None } else { Some(retry_edit(env, outcomes)) }
+}
+
+/// Whether an edit removes the schedule of a job or begins it anew. Its earlier runs then start no more tasks.
+fn ends_schedule(edit: &Edit, name: &str, deployed: &ServiceSpec) -> bool {
+    let since = |job: &ServiceSpec| job.schedule.as_ref().map(|schedule| schedule.since);
+    deployed.schedule.is_some()
+        && match edit {
+            Edit::Spec(spec) | Edit::Again(spec) => {
+                spec.services.get(name).is_some_and(|job| since(job) != since(deployed))
+            }
+            Edit::Replicas { service, .. } => {
+                deployed.replicas == 0 && service.as_deref().is_none_or(|only| only == name)
+            }
+            _ => false,
+        }
+}
+
+/// At most `room` cancellations for the waiting tasks of the scheduled runs that have begun. Without them, such a run
+/// would look like a success of which machines have dropped some claims.
+fn abandoned_tasks(env: &Env, document: &Document, name: &str, spec: &ServiceSpec, room: usize) -> Vec<Outcome> {
+    let Some(claims) = env.state.index().slots(&document.app, name) else { return Vec::new() };
+
+    // A pipeline keeps all claims of its latest run, and so sees the missing tasks by itself.
+    let is_step = spec.first_step().is_some() || !document.spec.steps_of(name).is_empty();
+    if is_step || env.check_protocol(PROTOCOL_V6, "cancelling a run").is_err() {
+        return Vec::new();
+    }
+
+    let outcomes = document.outcomes_by_slot(name);
+    let is_away = |_: &PeerId| false;
+    let job = Job { spec, revision: spec.revision(), claims, outcomes: outcomes.as_deref(), is_away: &is_away };
+    let begun: BTreeSet<u64> = claims.keys().filter_map(|slot| array::instant(slot)).collect();
+
+    let mut slots = shown_slots(env, &document.app, document, name, spec);
+    slots.retain(|slot| {
+        array::instant(slot).is_some_and(|instant| begun.contains(&instant))
+            && document.outcome(name, slot).is_none()
+            && job.task(slot, true).state == JobState::Queued
+    });
+
+    let at = env.majority_now().wall;
+    slots.iter().filter_map(|slot| job.cancellation(slot, "a change of its schedule", at)).take(room).collect()
 }
 
 /// The history summary of a retry.
