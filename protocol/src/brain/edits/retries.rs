@@ -1,6 +1,6 @@
 //! Adds retries to a change of an app's services. They share that change, so that no task runs again with its old
-//! limits, and no deploy fails for a task that it has given more. A change of a schedule likewise cancels the tasks that
-//! it keeps from starting.
+//! limits, and no deploy fails for a task that it has given more. A change of a schedule likewise cancels the tasks
+//! that it keeps from starting.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +8,12 @@ use super::Purpose;
 use crate::api::listed;
 use crate::base::ids::{AppId, PeerId, hex};
 use crate::brain::env::Env;
-use crate::brain::steward::shown_slots;
 use crate::ledger::index::Slots;
 use crate::ledger::{Document, Edit};
 use crate::model::job_state::JobState;
 use crate::model::{AppSpec, Mode, Outcome, ServiceSpec};
 use crate::steward::run::Job;
-use crate::steward::{array, retry};
+use crate::steward::{array, cron, retry};
 use crate::wire::PROTOCOL_V6;
 
 /// By service, the outcomes that make its tasks run again.
@@ -66,6 +65,7 @@ fn ends_schedule(edit: &Edit, name: &str, deployed: &ServiceSpec) -> bool {
 /// At most `room` cancellations for the waiting tasks of the scheduled runs that have begun. Without them, such a run
 /// would look like a success of which machines have dropped some claims.
 fn abandoned_tasks(env: &Env, document: &Document, name: &str, spec: &ServiceSpec, room: usize) -> Vec<Outcome> {
+    let Some(schedule) = &spec.schedule else { return Vec::new() };
     let Some(claims) = env.state.index().slots(&document.app, name) else { return Vec::new() };
 
     // A pipeline keeps all claims of its latest run, and so sees the missing tasks by itself.
@@ -79,15 +79,13 @@ fn abandoned_tasks(env: &Env, document: &Document, name: &str, spec: &ServiceSpe
     let job = Job { spec, revision: spec.revision(), claims, outcomes: outcomes.as_deref(), is_away: &is_away };
     let begun: BTreeSet<u64> = claims.keys().filter_map(|slot| array::instant(slot)).collect();
 
-    let mut slots = shown_slots(env, &document.app, document, name, spec);
-    slots.retain(|slot| {
-        array::instant(slot).is_some_and(|instant| begun.contains(&instant))
-            && document.outcome(name, slot).is_none()
-            && job.task(slot, true).state == JobState::Queued
-    });
+    let now = env.majority_now();
+    let due = cron::due(now, spec, schedule, env.state.cursor(document, name), claims, is_away);
+    let open = due.run.iter().filter(|instant| begun.contains(*instant));
+    let mut slots: Vec<String> = open.flat_map(|instant| due.slots(*instant, spec)).collect();
+    slots.retain(|slot| document.outcome(name, slot).is_none() && job.task(slot, true).state == JobState::Queued);
 
-    let at = env.majority_now().wall;
-    slots.iter().filter_map(|slot| job.cancellation(slot, "a change of its schedule", at)).take(room).collect()
+    slots.iter().filter_map(|slot| job.cancellation(slot, "a change of its schedule", now.wall)).take(room).collect()
 }
 
 /// The history summary of a retry.
