@@ -89,6 +89,19 @@ fn only_the_failed_tasks_run_again_and_only_once_for_a_repeated_request() {
 }
 
 #[test]
+fn the_retry_of_a_failed_task_does_not_resume_a_stopped_one() {
+    let mut cluster = TestCluster::new(1, 1);
+    cluster.deploy(APP, vec![("main", job(2, HOUR_MS))]);
+    end_tasks(&mut cluster, &[Some(1), None]);
+    cluster.scale(APP, 0);
+    cluster.run(30_000);
+
+    assert!(cluster.view(0).tasks_to_retry("sweep.main.1", false).is_err());
+    assert!(cluster.view(0).tasks_to_retry("sweep.main.2", false).is_ok());
+    assert!(cluster.view(0).tasks_to_retry(JOB, false).is_ok());
+}
+
+#[test]
 fn a_rollback_that_changes_only_a_limit_repeats_nothing() {
     let mut cluster = TestCluster::new(2, 2);
     let other = ServiceSpec { image: "other".into(), ..job(1, HOUR_MS) };
@@ -150,6 +163,28 @@ fn the_latest_scheduled_run_can_be_retried_at_once_and_hours_later() {
         assert_eq!(starts(&cluster), [2, 1, 2], "after {later_ms} ms");
         assert_eq!(state(&cluster, JOB), Some(JobState::Succeeded), "after {later_ms} ms");
     }
+}
+
+#[test]
+fn a_run_that_a_new_schedule_cuts_short_is_cancelled_and_can_be_retried() {
+    let array = |cron: &str| {
+        let schedule = Some(Schedule { cron: cron.into(), ..Schedule::default() });
+        let mut array = ServiceSpec { schedule, ..job(2, HOUR_MS) };
+        array.batch.parallelism = 1;
+        array
+    };
+    let mut cluster = TestCluster::new(4, 1);
+    cluster.deploy(APP, vec![("main", array("* * * * *"))]);
+    end_tasks(&mut cluster, &[None]);
+    cluster.deploy(APP, vec![("main", array("@yearly"))]);
+    end_tasks(&mut cluster, &[Some(0)]);
+
+    assert_eq!(state(&cluster, JOB), Some(JobState::Cancelled));
+    assert!(cluster.view(0).schedules().schedules[0].last_run.as_ref().is_some_and(|run| run.cancelled));
+
+    retry(&mut cluster, JOB, 1, None);
+    end_tasks(&mut cluster, &[Some(0)]);
+    assert_eq!((starts(&cluster), state(&cluster, JOB)), (vec![1, 1], Some(JobState::Succeeded)));
 }
 
 #[test]

@@ -67,12 +67,12 @@ impl Scene {
     }
 
     fn record(&mut self, step: &str, slot: &str, revision: u64, exit_code: Option<i32>, reason: Option<String>) {
-        let slot = slot.to_string();
+        let (batch, slot) = (slot.to_string(), slot.to_string());
         let outcome =
             Outcome { slot, revision, attempt: 1, exit_code, lost: false, reason, ended_at: None, machine: None };
         let outcomes = BTreeMap::from([(step.to_string(), vec![outcome])]);
 
-        let edit = Edit::Outcomes { batch: step.into(), by: "test".into(), outcomes, cursors: BTreeMap::new() };
+        let edit = Edit::Outcomes { batch, by: "test".into(), outcomes, cursors: BTreeMap::new() };
         self.document.edit(editor(), &edit);
     }
 
@@ -138,6 +138,21 @@ fn a_broken_step_ends_the_run_when_the_other_branch_has_ended() {
         scene.run("c", &run, &[Some(0), Some(0)]);
         assert_eq!(scene.pipeline().stages(&run), [Stage::Succeeded, Stage::Broken, Stage::Succeeded, Stage::Blocked]);
         assert_eq!(scene.due("a").settled, FIRST);
+    }
+}
+
+#[test]
+fn a_cancelled_step_stays_so_when_its_count_changes() {
+    for (size, replicas) in [(1, 2), (2, 1)] {
+        let mut scene = Scene::new(Overlap::Allow);
+        let run = slot_of(FIRST);
+        scene.run("a", &run, &[Some(0)]);
+        for slot in array::slots(Some(&run), size) {
+            scene.record("c", &slot, 0, None, Some(Outcome::cancellation_reason("ada")));
+        }
+
+        scene.edit("c", |step| step.replicas = replicas);
+        assert_eq!(scene.pipeline().stages(&run)[2], Stage::Broken, "from {size} to {replicas}");
     }
 }
 
@@ -239,6 +254,23 @@ fn a_requested_run_goes_through_all_steps_and_counts_for_the_overlap_policy() {
 
     scene.wall = FIRST;
     assert_eq!(scene.due("a").passed, [(FIRST, "the previous run was still active")]);
+}
+
+#[test]
+fn a_removed_dependency_continues_no_request_that_a_later_run_has_followed() {
+    let mut scene = Scene::new(Overlap::Allow);
+    scene.wall = FIRST - HOUR_MS;
+    for (step, codes) in [("a", &[Some(0)][..]), ("b", &[Some(3)][..]), ("c", &[Some(0), Some(0)][..])] {
+        let request = RequestedRun { at: scene.wall, size: codes.len() as u32 };
+        scene.document.runs.insert(step.into(), [(REQUEST.to_string(), request)].into());
+        scene.run(step, REQUEST, codes);
+    }
+    scene.edit("d", |step| step.depends_on.retain(|other, _| other != "b"));
+    assert_eq!(scene.pipeline().releases().len(), 1);
+
+    scene.wall = FIRST;
+    scene.run("a", &slot_of(FIRST), &[Some(0)]);
+    assert!(scene.pipeline().releases().is_empty());
 }
 
 #[test]
