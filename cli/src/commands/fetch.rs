@@ -133,7 +133,7 @@ async fn fetch_task(client: &Client, task: &TaskOutput, parent: &Path, partial: 
 /// Brings an output to its directory below `parent`, unless it is there already. Returns that directory.
 async fn download(client: &Client, task: &TaskOutput, output: &StoredOutput, parent: &Path) -> io::Result<PathBuf> {
     // Another run with the same name must not replace these results, which may be the last copy.
-    let owner = format!("{}#{}", task.task, output.generation);
+    let owner = format!("{}#{}#{}", task.task, output.generation, output.revision);
     let destination = Destination::new(parent, &task.index, &owner, &output.claim)?;
     if destination.is_current()? {
         return Ok(destination.dir);

@@ -50,6 +50,9 @@ pub struct Label {
     pub version: u32,
     pub task: TaskId,
     pub attempt: u32,
+    /// The job's revision if a deploy has started the run, and otherwise 0.
+    #[serde(default)]
+    pub revision: u64,
     /// The number of tasks in the run.
     pub count: u32,
     /// That of the namespace. A new namespace with the same name does not own the output.
@@ -122,6 +125,7 @@ impl Outputs {
             version: VERSION,
             task: task.task.clone(),
             attempt: task.attempt,
+            revision: task.container.options().output_revision,
             count: task.environment.get("RIALTO_TASK_COUNT").and_then(|count| count.parse().ok()).unwrap_or(1),
             incarnation: task.container.options().namespace_incarnation,
             role: task.api,

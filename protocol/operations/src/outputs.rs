@@ -58,6 +58,8 @@ pub struct StoredOutput {
     pub machine_id: String,
     /// Tells apps with the same name apart.
     pub generation: u32,
+    /// Tells the runs of successive deploys apart.
+    pub revision: String,
     pub service: String,
     pub slot: String,
     pub attempt: u32,
@@ -155,6 +157,13 @@ pub fn choose(
     let run = latest_run(&runs, &stored).ok_or(NoRun::Unknown)?;
     let judged = runs.iter().copied().find(|found| found.run.as_deref() == run);
     stored.retain(|output| parts(&output.slot).0 == run);
+
+    // The run of an earlier deploy has the same slots.
+    if judged.is_none()
+        && let Some(last) = stored.iter().copied().max_by_key(|output| output.created_at)
+    {
+        stored.retain(|output| output.revision == last.revision);
+    }
 
     let mut tasks: BTreeMap<(u32, String), Attempts<'_>> = BTreeMap::new();
     let key = |slot: &str| (parts(slot).1, slot.to_string());
@@ -402,6 +411,11 @@ mod tests {
         let earlier = StoredOutput { generation: 7, created_at: 0, ..stored("2", 1, "m1", Some(0)) };
         let found = chosen("sweep", None, &[earlier, stored("1", 1, "m1", Some(0))], &[]);
         assert!(found[0] == "1/1" && found[1].starts_with("no machine has"), "{found:?}");
+
+        let changed = StoredOutput { revision: "changed".into(), ..stored("1", 2, "m1", Some(0)) };
+        let deploys = [stored("1", 1, "m1", Some(0)), stored("2", 1, "m1", Some(0)), changed];
+        let found = chosen("sweep", None, &deploys, &[]);
+        assert!(found[0] == "1/2" && found[1].starts_with("no machine has"), "{found:?}");
 
         let runs = [stored("rbbbbbbb-2", 1, "m1", Some(0)), stored("raaaaaaa-1", 2, "m1", Some(0))];
         let found = chosen("sweep.run", None, &runs, &[]);

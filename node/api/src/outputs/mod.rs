@@ -175,6 +175,7 @@ async fn stored_here(api: &Shared, name: &str) -> Result<Vec<StoredOutput>, Prob
         stored.machine = machine.clone();
         stored.machine_id = me.hex();
         stored.generation = label.task.app.generation;
+        stored.revision = format!("{:016x}", label.revision);
         stored.service = label.task.service;
         stored.slot = label.task.slot;
         stored.attempt = label.attempt;

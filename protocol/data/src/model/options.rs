@@ -229,6 +229,10 @@ pub struct TaskOptions {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(skip)]
     pub namespace_incarnation: u32,
+    /// With `output_dir`, the revision of the run that a deploy has started. The task's machine sets it.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub output_revision: u64,
     /// Marks the copy of an app that a drill runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]

@@ -102,6 +102,13 @@ impl Agent {
             spec.container.set_options(options);
         }
 
+        // The runs of successive deploys share their slots, so only the revision tells their outputs apart.
+        if spec.container.options().output_dir.is_some() && array::parts(&claim.task.slot).0.is_none() {
+            let mut options = spec.container.options().clone();
+            options.output_revision = claim.revision;
+            spec.container.set_options(options);
+        }
+
         let mut spec = for_replica(env, award, spec);
         file_servers::resolve(env, &mut spec);
         spec
