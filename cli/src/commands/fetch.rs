@@ -20,7 +20,7 @@ use super::cp::ChunkReader;
 use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::human;
 use crate::output::{Output, one_line, report, report_unanswered};
-use destination::{Destination, default_parent};
+use destination::{Destination, default_parent, fetched_before};
 
 /// The number of outputs that are downloaded at once.
 const DOWNLOADS_MAX: usize = 4;
@@ -119,12 +119,16 @@ async fn fetch_task(client: &Client, task: &TaskOutput, parent: &Path, partial: 
         Some(output) => {
             download(client, task, output, parent).await.map_err(|error| format!("from {}: {error}", output.machine))
         }
-        None => Err(task.error.clone().unwrap_or_else(|| "it has no output".into())),
+        // A pool may delete a machine as soon as its outputs are fetched.
+        None => {
+            let earlier = task.success_id.as_deref().and_then(|id| fetched_before(parent, &task.index, id));
+            earlier.ok_or_else(|| task.error.clone().unwrap_or_else(|| "it has no output".into()))
+        }
     };
     Fetched {
         task: task.task.clone(),
         machine: task.output.as_ref().map(|output| output.machine.clone()),
-        succeeded: task.succeeded,
+        succeeded: task.succeeded || task.success_id.is_some(),
         path: result.as_ref().ok().map(|dir| dir.display().to_string()),
         error: result.err(),
     }
@@ -160,6 +164,6 @@ async fn download(client: &Client, task: &TaskOutput, output: &StoredOutput, par
     let unpacked = unpacking.await.map_err(io::Error::other)?;
     received.and(unpacked)?;
 
-    destination.commit(&new)?;
+    destination.commit(&new, task.success_id.as_deref())?;
     Ok(destination.dir)
 }

@@ -43,6 +43,8 @@ pub struct TaskOutput {
     pub output: Option<StoredOutput>,
     /// Whether the task has succeeded. The output of any other task may be incomplete.
     pub succeeded: bool,
+    /// While the ledger has the run, it identifies the attempt that has succeeded, even if `output` is absent.
+    pub success_id: Option<String>,
     /// Why `output` is absent.
     pub error: Option<String>,
 }
@@ -199,9 +201,13 @@ pub fn choose(
             Some(judged) => by_ledger(judged, &attempts.stored, unanswered),
             None => by_notes(&attempts.stored, unanswered),
         };
+        let success = judged.zip(attempts.judged).filter(|(_, one)| one.state == JobState::Succeeded);
+        let success_id = success.map(|(run, one)| format!("{}/{task}/{}", run.id, one.attempt));
+
+        let found = TaskOutput { task, index, success_id, ..TaskOutput::default() };
         match chosen {
-            Ok((output, succeeded)) => TaskOutput { task, index, output: Some(output.clone()), succeeded, error: None },
-            Err(error) => TaskOutput { task, index, output: None, succeeded: false, error: Some(error) },
+            Ok((output, succeeded)) => TaskOutput { output: Some(output.clone()), succeeded, ..found },
+            Err(error) => TaskOutput { error: Some(error), ..found },
         }
     };
 
@@ -349,6 +355,17 @@ mod tests {
         assert_eq!(chosen("sweep", Some(&app), &all, &[]), ["1/2", "the task is still running"]);
         assert_eq!(chosen("sweep", Some(&app), &all[..2], &[])[0], "its output is no longer on m2");
         assert_eq!(chosen("sweep", Some(&app), &all[..2], &["m2"])[0], "its output is on m2, which does not answer");
+    }
+
+    #[test]
+    fn a_success_keeps_its_id_without_its_output() {
+        let id = |attempt: u32, state: &str, stored: &[StoredOutput]| {
+            let app = app(None, &[task("1", attempt, "m1", state)]);
+            choose(Selector::of("sweep"), Some(&app), stored, &[]).unwrap().tasks.remove(0).success_id
+        };
+        assert_eq!(id(1, "succeeded", &[]), id(1, "succeeded", &[stored("1", 1, "m1", Some(0))]));
+        assert_ne!(id(1, "succeeded", &[]), id(2, "succeeded", &[]));
+        assert_eq!(id(1, "failed", &[]), None);
     }
 
     #[test]

@@ -37,7 +37,8 @@ impl Destination {
             return Ok(false);
         }
         let note = fs::read_to_string(&self.note).unwrap_or_default();
-        match note.split_once(' ') {
+        let mut words = note.split(' ');
+        match words.next().zip(words.next()) {
             Some((task, claim)) if task == self.task => Ok(claim == self.claim),
             _ => Err(io::Error::other(format!(
                 "{} exists, and is not from this run; name another directory",
@@ -56,14 +57,24 @@ impl Destination {
     }
 
     /// Puts a complete download in the place of the directory.
-    pub fn commit(&self, download: &Path) -> io::Result<()> {
+    pub fn commit(&self, download: &Path, success_id: Option<&str>) -> io::Result<()> {
         // In this order, an interruption never leaves a directory with the wrong note.
         if fs::symlink_metadata(&self.dir).is_ok() {
             fs::rename(&self.dir, download.with_file_name("old"))?;
         }
-        fs::write(&self.note, format!("{} {}", self.task, self.claim))?;
+        fs::write(&self.note, format!("{} {} {}", self.task, self.claim, success_id.unwrap_or_default()))?;
         fs::rename(download, &self.dir)
     }
+}
+
+/// The directory below `parent` to which an earlier fetch has brought this success, if it still exists.
+pub fn fetched_before(parent: &Path, index: &str, success_id: &str) -> Option<PathBuf> {
+    if !is_visible_name(index) {
+        return None;
+    }
+    let note = fs::read_to_string(parent.join(NOTES).join(index)).ok()?;
+    let dir = parent.join(index);
+    (note.split(' ').nth(2) == Some(success_id) && dir.is_dir()).then_some(dir)
 }
 
 /// The directory for an output whose path in the container is `path`, if the user names none.
@@ -90,12 +101,17 @@ mod tests {
 
             let (_scratch, download) = destination.prepare().unwrap();
             fs::write(download.join(claim), "").unwrap();
-            destination.commit(&download).unwrap();
+            destination.commit(&download, Some(claim)).unwrap();
             assert!(destination.is_current().unwrap());
         }
 
         assert!(parent.path().join("1/second").exists() && !parent.path().join("1/first").exists());
         assert!(place("b.run.1", "other").is_current().is_err());
+
+        let is_fetched = |success_id: &str| fetched_before(parent.path(), "1", success_id).is_some();
+        assert!(is_fetched("second") && !is_fetched("first"));
+        fs::remove_dir_all(parent.path().join("1")).unwrap();
+        assert!(!is_fetched("second"));
     }
 
     #[test]
