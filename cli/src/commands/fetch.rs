@@ -20,7 +20,7 @@ use super::cp::ChunkReader;
 use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::human;
 use crate::output::{Output, one_line, report, report_unanswered};
-use destination::{Destination, default_parent, fetched_before};
+use destination::{Destination, default_parent, fetched_before, remove_abandoned};
 
 /// The number of outputs that are downloaded at once.
 const DOWNLOADS_MAX: usize = 4;
@@ -51,6 +51,7 @@ pub async fn fetch(
     report_unanswered(&outputs.unanswered);
     let path = outputs.tasks.iter().find_map(|task| task.output.as_ref()).map_or("", |output| output.path.as_str());
     let parent = dir.unwrap_or_else(|| default_parent(path));
+    remove_abandoned(&parent);
 
     // One missing output does not keep the others from being fetched.
     let downloads = stream::iter(&outputs.tasks).map(|task| fetch_task(client, task, &parent, partial));
@@ -143,8 +144,9 @@ async fn download(client: &Client, task: &TaskOutput, output: &StoredOutput, par
         return Ok(destination.dir);
     }
 
-    let mut archive = client.download_output(output).await.map_err(io::Error::other)?;
+    // An output counts as fetched once its machine has sent it, so find an unwritable directory first.
     let (_scratch, new) = destination.prepare()?;
+    let mut archive = client.download_output(output).await.map_err(io::Error::other)?;
     let (send, chunks) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
     let to = new.clone();
     let unpacking = tokio::task::spawn_blocking(move || unpack::unpack(ChunkReader::new(chunks), &to));

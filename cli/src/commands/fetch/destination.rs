@@ -3,7 +3,7 @@
 //! A task's directory appears whole or not at all. A note in `.rialto` says which attempt it holds. A repeated fetch
 //! therefore skips what it has, and never replaces a directory that came from elsewhere.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
@@ -11,6 +11,15 @@ use tempfile::TempDir;
 
 /// Holds the notes and the downloads in progress.
 const NOTES: &str = ".rialto";
+
+/// The start of the name of a scratch directory.
+const SCRATCH: &str = ".fetching-";
+
+/// The directory of a download in progress. It is deleted on drop, and locked until then.
+pub struct Scratch {
+    _dir: TempDir,
+    _lock: File,
+}
 
 /// The place of one task's output.
 pub struct Destination {
@@ -48,12 +57,16 @@ impl Destination {
     }
 
     /// Creates a scratch directory, and returns it with the empty directory in it that takes the download.
-    pub fn prepare(&self) -> io::Result<(TempDir, PathBuf)> {
+    pub fn prepare(&self) -> io::Result<(Scratch, PathBuf)> {
         fs::create_dir_all(&self.notes)?;
-        let scratch = tempfile::Builder::new().prefix(".fetching-").tempdir_in(&self.notes)?;
+        let scratch = tempfile::Builder::new().prefix(SCRATCH).tempdir_in(&self.notes)?;
+        let lock = File::open(scratch.path())?;
+        // On a file system without locks, no other fetch deletes the directory either.
+        let _ = lock.try_lock();
+
         let download = scratch.path().join("new");
         fs::create_dir(&download)?;
-        Ok((scratch, download))
+        Ok((Scratch { _dir: scratch, _lock: lock }, download))
     }
 
     /// Puts a complete download in the place of the directory.
@@ -64,6 +77,16 @@ impl Destination {
         }
         fs::write(&self.note, format!("{} {} {}", self.task, self.claim, success_id.unwrap_or_default()))?;
         fs::rename(download, &self.dir)
+    }
+}
+
+/// Deletes the downloads that interrupted fetches have left below `parent`.
+pub fn remove_abandoned(parent: &Path) {
+    for entry in fs::read_dir(parent.join(NOTES)).into_iter().flatten().flatten() {
+        let is_scratch = entry.file_name().to_string_lossy().starts_with(SCRATCH);
+        if is_scratch && File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok()) {
+            let _ = fs::remove_dir_all(entry.path());
+        }
     }
 }
 
@@ -112,6 +135,18 @@ mod tests {
         assert!(is_fetched("second") && !is_fetched("first"));
         fs::remove_dir_all(parent.path().join("1")).unwrap();
         assert!(!is_fetched("second"));
+    }
+
+    #[test]
+    fn only_an_interrupted_download_is_deleted() {
+        let parent = tempfile::tempdir().unwrap();
+        let destination = Destination::new(parent.path(), "1", "a.run.1", "claim").unwrap();
+        let (_scratch, download) = destination.prepare().unwrap();
+        let abandoned = parent.path().join(".rialto/.fetching-abandoned");
+        fs::create_dir_all(abandoned.join("new")).unwrap();
+
+        remove_abandoned(parent.path());
+        assert!(download.exists() && !abandoned.exists());
     }
 
     #[test]
