@@ -11,14 +11,16 @@ use std::path::{Path, PathBuf};
 
 use rialto_client::Client;
 use rialto_protocol::api::listed;
+use rialto_protocol::compose::local_paths::is_local;
 use rialto_protocol::model::shipped::ShippedMount;
+use rialto_protocol::model::volume::Bind;
 use rialto_protocol::model::{AppSpec, Container, ServiceSpec};
 
 use super::local_paths::{STALL_MAX, require_free_name};
 use crate::commands::deadline::Deadline;
 use crate::commands::deploy::admission;
-use crate::commands::deploy::paths::LocalPaths;
 use crate::commands::deploy::paths::ship::Shipment;
+use crate::commands::deploy::paths::{LocalPaths, locate};
 use crate::exit::{Exit, Failure};
 use crate::output::{one_line, report};
 use ignore::Ignore;
@@ -42,10 +44,15 @@ impl Project {
             return Err(refuse(Exit::Refused, io::Error::other("it is not a directory")));
         }
 
-        let (shipment, left_out) = pack(&root, &mount_points(&service.container)).map_err(|error| {
+        let points = mount_points(&service.container, &root);
+        let (shipment, left_out) = pack(&root, &points).map_err(|error| {
             refuse(Exit::Refused, error)
                 .hint("to leave a path out, list it in .gitignore, or in .rialtoignore if you have one")
         })?;
+        if let Some(path) = unmountable_file(&service.container, &points, &shipment) {
+            let error = io::Error::other(format!("it is read-only, and has no file to mount {path} over"));
+            return Err(refuse(Exit::Refused, error).hint(format!("mount the file outside {PATH}")));
+        }
         if let Some(file) = requirements {
             pip::wrap(service, file, &root, &shipment)?;
         }
@@ -80,12 +87,33 @@ impl Project {
     }
 }
 
-/// The directories in the project at which the task gets its output directory or a volume. The project is read-only, so
-/// they must ship, as empty ones.
-fn mount_points(container: &Container) -> Vec<String> {
-    let volumes = container.mounts.volumes.iter().map(|volume| volume.path.clone());
-    let inner = |path: String| Some(Path::new(&path).strip_prefix(PATH).ok()?.to_str()?.to_owned());
-    volumes.chain(container.output_path("")).filter_map(inner).filter(|path| !path.is_empty()).collect()
+/// The directories in the project at which the task gets its output directory or another mount. The project is read-only,
+/// so they must ship, as empty ones.
+fn mount_points(container: &Container, root: &Path) -> Vec<String> {
+    let is_file = |bind: &Bind| {
+        let is_local_file = is_local(&bind.host) && locate(Path::new("."), &bind.host).is_ok_and(|path| path.is_file());
+        is_local_file || within_project(&bind.path).is_some_and(|inner| root.join(inner).is_file())
+    };
+
+    let mounts = &container.mounts;
+    let mut paths: Vec<String> = container.output_path("").into_iter().collect();
+    paths.extend(mounts.volumes.iter().map(|volume| volume.path.clone()));
+    paths.extend(mounts.binds.iter().filter(|bind| !is_file(bind)).map(|bind| bind.path.clone()));
+    paths.extend(mounts.filesystems.iter().map(|filesystem| filesystem.path.clone()));
+    paths.extend(container.tmpfs.iter().map(|tmpfs| tmpfs.path.clone()));
+    paths.iter().filter_map(|path| within_project(path)).map(String::from).collect()
+}
+
+/// The path of a file that is to be mounted in the project, where no file ships.
+fn unmountable_file(container: &Container, mount_points: &[String], shipment: &Shipment) -> Option<String> {
+    let has_place = |inner: &Path| shipment.contains(inner) || mount_points.iter().any(|dir| inner.starts_with(dir));
+    let mut paths = container.mounts.binds.iter().map(|bind| bind.path.clone());
+    paths.find(|path| within_project(path).is_some_and(|inner| !has_place(Path::new(inner))))
+}
+
+/// The rest of a path in the container that is below [`PATH`].
+fn within_project(path: &str) -> Option<&str> {
+    Path::new(path).strip_prefix(PATH).ok()?.to_str().filter(|inner| !inner.is_empty())
 }
 
 /// Returns what ships of the directory `root`, and what is left out with the uppermost paths first.
@@ -146,6 +174,21 @@ mod tests {
     }
 
     #[test]
+    fn a_mount_has_a_place_in_the_project_or_is_refused() {
+        let root = project(&[(".gitignore", "data\n.env"), (".env", ""), ("data/large", ""), ("settings", "")]);
+        let mut container = Container::default();
+        for name in ["data", "new/cache", "settings", ".env"] {
+            let path = format!("{PATH}/{name}");
+            container.mounts.binds.push(Bind { host: "/srv".into(), path, read_only: true, create: false });
+        }
+
+        let points = mount_points(&container, root.path());
+        assert_eq!(points, ["data", "new/cache"]);
+        let (shipment, _) = pack(root.path(), &points).unwrap();
+        assert_eq!(unmountable_file(&container, &points, &shipment).as_deref(), Some("/project/.env"));
+    }
+
+    #[test]
     fn fetched_outputs_do_not_ship_again() {
         let mut container = Container { working_dir: Some(PATH.into()), ..Container::default() };
         let mut options = container.options().clone();
@@ -153,7 +196,7 @@ mod tests {
         container.set_options(options);
 
         let root = project(&[("runs/out/1/model", ""), ("train.py", "")]);
-        let (shipment, left_out) = pack(root.path(), &mount_points(&container)).unwrap();
+        let (shipment, left_out) = pack(root.path(), &mount_points(&container, root.path())).unwrap();
         assert!(shipment.contains(Path::new("runs/out")) && !shipment.contains(Path::new("runs/out/1")));
         assert_eq!(left_out, [PathBuf::from("runs/out")]);
     }
