@@ -29,12 +29,17 @@ pub fn wrap(service: &mut ServiceSpec, file: &Path, root: &Path, shipment: &Ship
     let inner = inner.ok_or_else(|| refuse(Exit::Refused, "the file is outside the project, or is ignored".into()))?;
     let text = fs::read(&real).map_err(|error| refuse(Exit::Refused, error.to_string()))?;
 
+    // The entrypoint needs the packages too, and must not get the installer as its arguments.
+    if let Some(entrypoint) = &mut service.container.entrypoint {
+        entrypoint.append(&mut service.command);
+        service.command = std::mem::take(entrypoint);
+    }
+
     let Some(program) = service.command.first() else {
         return Err(Failure::usage("--pip needs a command after the image"));
     };
     // Packages are installed for one interpreter.
-    let is_python = program.rsplit('/').next().is_some_and(|name| name.starts_with("python"));
-    let python = if is_python { program.as_str() } else { "python3" };
+    let python = if is_python(program) { program.as_str() } else { "python3" };
     let requirements = format!("{PATH}/{inner}");
     let mut command = [python, MAIN_PATH, CACHE_PATH, requirements.as_str()].map(String::from).to_vec();
     command.append(&mut service.command);
@@ -52,6 +57,12 @@ pub fn wrap(service: &mut ServiceSpec, file: &Path, root: &Path, shipment: &Ship
     options.cache = Some(cache);
     service.container.set_options(options);
     Ok(())
+}
+
+/// Whether a program is an interpreter such as `python` or `/usr/bin/python3.13t`, and not a script with a similar name.
+fn is_python(program: &str) -> bool {
+    let version = program.rsplit('/').next().and_then(|name| name.strip_prefix("python"));
+    version.is_some_and(|version| version.trim_end_matches('t').chars().all(|one| one.is_ascii_digit() || one == '.'))
 }
 
 /// Names the cache. If the requirements may refer to other files of the project, each version of it gets its own.
@@ -82,6 +93,25 @@ mod tests {
     fn the_installer_has_the_parameters_that_the_first_process_passes() {
         let parameters = "cache: str, arguments: list[str], files: dict[str, bytes], variables: dict[str, str], timeout: float, after: int\n";
         assert!(INSTALLER.contains(parameters), "adapt the call in pip_main.py to the SDK's installer");
+    }
+
+    #[test]
+    fn the_installer_runs_before_the_entrypoint_and_in_an_interpreter() {
+        let project = tempfile::tempdir().unwrap();
+        let root = project.path().canonicalize().unwrap();
+        let file = root.join("requirements.txt");
+        fs::write(&file, "").unwrap();
+        let shipment = Shipment::read(".", &root, &[], &[]).unwrap();
+
+        for (program, python) in [("/bin/python3.12", "/bin/python3.12"), ("./python-job.sh", "python3")] {
+            let mut service: ServiceSpec = serde_json::from_str(r#"{"image": "host", "replicas": 1}"#).unwrap();
+            service.container.entrypoint = Some(vec![program.into()]);
+            service.command = vec!["train".into()];
+            wrap(&mut service, &file, &root, &shipment).unwrap();
+
+            assert_eq!(service.command, [python, MAIN_PATH, CACHE_PATH, "/project/requirements.txt", program, "train"]);
+            assert_eq!(service.container.entrypoint, Some(Vec::new()));
+        }
     }
 
     #[test]
