@@ -157,6 +157,25 @@ fn a_task_that_fills_a_volume_is_held_until_another_has_cleaned_up() {
 }
 
 #[test]
+fn a_job_with_outputs_waits_while_its_namespace_exceeds_the_limit() {
+    let (mut cluster, mut written) = (cluster(1, 3), Written::default());
+    cluster.set_quota("team", limit(100 * MIB));
+    cluster.deploy_in("team", "hog", vec![("web", writing_to_volume(10))]);
+    write(&mut cluster, &mut written, 40_000);
+
+    let mut job = ServiceSpec { restart: Restart::No, ..service(1, 100) };
+    let mut options = job.container.options().clone();
+    options.output_dir = Some("/out".into());
+    job.container.set_options(options);
+    cluster.deploy_in("team", "sweep", vec![("work", job)]);
+    write(&mut cluster, &mut written, 10_000);
+    assert!(waits(&cluster, "sweep", "above its disk limit"), "{:?}", cluster.all());
+
+    cluster.set_quota("team", limit(GIB));
+    cluster.wait("the job", 30_000, |cluster| cluster.running("sweep") == 1);
+}
+
+#[test]
 fn a_job_that_fills_its_layer_fails_and_a_slow_writer_continues() {
     let (mut cluster, mut written) = (cluster(3, 1), Written::default());
     cluster.set_quota("team", limit(200 * MIB));

@@ -49,20 +49,24 @@ pub(crate) fn disk_excess(env: &Env, namespace: &str) -> Option<String> {
     (used > limit).then(|| {
         let (limit, used) = (amount(DISK_BYTES, limit), amount(DISK_BYTES, used));
         format!(
-            "namespace {namespace} uses {used} of disk, above its disk limit of {limit}; delete files, volumes or \
-             images, or have the limit raised"
+            "namespace {namespace} uses {used} of disk, above its disk limit of {limit}; delete files, volumes, \
+             images or the outputs of jobs, or have the limit raised"
         )
     })
 }
 
 /// Why a service starts no task while its namespace uses more than its disk limit. Only the revisions that were
-/// stopped are held, so that another task can delete files.
+/// stopped and the jobs with outputs are held, so that another task can delete files.
 pub(crate) fn overuse_hold(env: &Env, (app, name, spec): (&AppId, &str, &ServiceSpec)) -> Option<String> {
     let is_it = |one: &StoppedService| {
         (&one.app, one.service.as_str()) == (app, name) && one.revision == revision_of_any(env, app, name, spec)
     };
     let holds = |report: &DiskUse| report.stopped.len() >= STOPS_MAX || report.stopped.iter().any(is_it);
-    reports(env, &app.namespace).find(|(_, report)| holds(report))?;
+
+    // Outputs add up, even if each is too small or is written too fast for its task to be stopped.
+    if spec.container.options().output_dir.is_none() {
+        reports(env, &app.namespace).find(|(_, report)| holds(report))?;
+    }
     disk_excess(env, &app.namespace).map(|excess| format!("quota: {excess}"))
 }
 
