@@ -87,8 +87,8 @@ impl Project {
     }
 }
 
-/// The directories in the project at which the task gets its output directory or another mount. The project is read-only,
-/// so they must ship, as empty ones.
+/// The directories in the project at which the task gets its output directory or another mount. The project is
+/// read-only, so they must ship, as empty ones.
 fn mount_points(container: &Container, root: &Path) -> Vec<String> {
     let is_file = |bind: &Bind| {
         let is_local_file = is_local(&bind.host) && locate(Path::new("."), &bind.host).is_ok_and(|path| path.is_file());

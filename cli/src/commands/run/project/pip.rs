@@ -59,7 +59,7 @@ pub fn wrap(service: &mut ServiceSpec, file: &Path, root: &Path, shipment: &Ship
     Ok(())
 }
 
-/// Whether a program is an interpreter such as `python` or `/usr/bin/python3.13t`, and not a script with a similar name.
+/// Whether a program is an interpreter such as `python` or `/usr/bin/python3.13t`, and not a script.
 fn is_python(program: &str) -> bool {
     let version = program.rsplit('/').next().and_then(|name| name.strip_prefix("python"));
     version.is_some_and(|version| version.trim_end_matches('t').chars().all(|one| one.is_ascii_digit() || one == '.'))
