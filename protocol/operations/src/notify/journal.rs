@@ -64,10 +64,13 @@ pub(super) struct Attempt {
 pub(super) struct Entry {
     /// It counts the incidents of one trouble, and so makes their IDs differ.
     episode: u64,
+    /// It counts the recoveries that the target has received before another sender's event about the same incident.
+    #[serde(skip_serializing_if = "is_zero")]
+    round: u32,
     /// It counts the incident's events from 0. The recovery has the highest possible number.
     step: u32,
     pub is_sent: bool,
-    /// The time of the event, in ms since the Unix epoch. It is later than the journal's horizon was.
+    /// The time of the event or of its delivery, in ms since the Unix epoch. It is later than the journal's horizon was.
     at: u64,
     pub is_open: bool,
     /// The [`Trouble::stage`] that the event describes.
@@ -93,6 +96,10 @@ pub(super) struct Detail {
     pub cause: Option<u64>,
 }
 
+fn is_zero(number: &u32) -> bool {
+    *number == 0
+}
+
 impl Entry {
     fn mark_sent(&mut self) {
         self.is_sent = true;
@@ -106,8 +113,26 @@ impl Entry {
 
     /// Of two entries, the one with the greater rank is the later. A delivered start outranks a withdrawal, because
     /// it needs a recovery.
-    fn rank(&self) -> (u64, u32, bool, u64, &Self) {
-        (self.episode, self.step, self.is_sent && !self.is_withdrawn(), self.at, self)
+    fn rank(&self) -> (u64, u32, u32, bool, u64, &Self) {
+        (self.episode, self.round, self.step, self.is_sent && !self.is_withdrawn(), self.at, self)
+    }
+
+    /// Whether the target has received this event about an open incident after the incident's recovery in `other`.
+    fn reopens(&self, other: &Self) -> bool {
+        let is_recovered = other.is_sent && !other.is_open && !other.is_withdrawn();
+        let is_same = (self.episode, self.round) == (other.episode, other.round);
+        self.is_sent && self.is_open && is_recovered && is_same && self.at > other.at
+    }
+
+    /// Keeps the later of two entries. An incident that is open again at the target needs another recovery.
+    fn merge(&mut self, other: &Self) {
+        if self.reopens(other) {
+            self.round = self.round.saturating_add(1);
+        } else if other.reopens(self) {
+            *self = Self { round: other.round.saturating_add(1), ..other.clone() };
+        } else if other.rank() > self.rank() {
+            *self = other.clone();
+        }
     }
 }
 
@@ -129,7 +154,9 @@ impl Journal {
         // An old entry that only one journal has is one that the other has finished and forgotten.
         self.entries.retain(|key, entry| entry.at > other.horizon || other.entries.contains_key(key));
         for (key, entry) in &other.entries {
-            if self.entries.get(key).map_or(entry.at > self.horizon, |own| entry.rank() > own.rank()) {
+            if let Some(own) = self.entries.get_mut(key) {
+                own.merge(entry);
+            } else if entry.at > self.horizon {
                 self.entries.insert(*key, entry.clone());
             }
         }
@@ -185,11 +212,11 @@ impl Journal {
     pub fn attempted(&mut self, sent: &[(u64, Entry)], error: Option<String>, now: u64) {
         let failures = if error.is_some() { self.last.failures.saturating_add(1) } else { 0 };
         for (key, sent) in sent.iter().filter(|_| error.is_none()) {
-            let mut delivered = sent.clone();
+            let mut delivered = Entry { at: sent.at.max(now), ..sent.clone() };
             delivered.mark_sent();
             // A merge may have replaced the entry during the attempt.
-            if let Some(entry) = self.entries.get_mut(key).filter(|entry| delivered.rank() > entry.rank()) {
-                *entry = delivered;
+            if let Some(entry) = self.entries.get_mut(key) {
+                entry.merge(&delivered);
             }
         }
         self.turn = self.turn.saturating_add(u64::from(failures > 0 && failures.is_multiple_of(ATTEMPTS_PER_SENDER)));

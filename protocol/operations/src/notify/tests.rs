@@ -100,6 +100,30 @@ fn a_delivered_incident_is_resolved_although_a_cut_off_sender_withdrew_it() {
 }
 
 #[test]
+fn a_start_that_arrives_after_the_recovery_gets_another_recovery() {
+    for (delay_s, expected) in [(0, &[][..]), (200, &[Resolved][..])] {
+        let mut first = Bench::new();
+        first.run(60, &[down("m1")]);
+        assert_eq!(first.states(60, &[]), [Resolved]);
+
+        let mut second = Bench::new();
+        second.run(delay_s, &[]);
+        assert_eq!(second.states(60, &[down("m1")]), [Firing]);
+
+        for (own, other) in [(&first, &second), (&second, &first)] {
+            let mut healed = Bench::taking_over(&own.journal, second.now.wall);
+            healed.journal.merge(&other.journal);
+            assert_eq!(healed.states(600, &[]), expected);
+
+            // The reports of both sides outlast the new recovery.
+            healed.journal.merge(&own.journal);
+            healed.journal.merge(&other.journal);
+            assert_eq!(healed.states(600, &[]), []);
+        }
+    }
+}
+
+#[test]
 fn an_incident_that_is_withdrawn_during_its_delivery_is_resolved() {
     let mut bench = Bench::new();
     bench.journal.open(key_of(&down("m1")), &down("m1"), bench.now.wall, true);
