@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::ArgPredicate;
 use clap::{ArgAction, Args as Group, Command};
 use rialto_protocol::compose;
 use rialto_protocol::model::access::Role;
@@ -71,8 +72,8 @@ pub struct Run {
     /// Start the task again up to N times if its machine is lost.
     ///
     /// Use this only if the command is safe to run twice. It also allows tasks of a higher priority to preempt the run.
-    /// Without retries, a lost machine gives exit code 125. The default is 0, and no limit with `--count`.
-    #[arg(long, value_name = "N")]
+    /// Without retries, a lost machine gives exit code 125. With `--count`, the default is no limit.
+    #[arg(long, value_name = "N", default_value = "0", default_value_if("count", ArgPredicate::IsPresent, None))]
     pub retries: Option<u32>,
     /// With `spare`, run in CPU and memory that other tasks do not use [default: ordinary].
     ///
