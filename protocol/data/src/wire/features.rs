@@ -325,6 +325,7 @@ mod tests {
         service.container.network.dns.push([192, 0, 2, 53].into());
         service.set_server(true);
         service.set_stated_job(true);
+        service.keep_revision_of(&ServiceSpec::default());
         let mut spec = app(service);
         for _ in FEATURES.iter().filter(|(.., fallback)| fallback.is_some()) {
             let fallback = required_protocol("shop", &spec).unwrap().fallback.unwrap();
