@@ -190,7 +190,7 @@ mod tests {
                 None => assert!(!path.contains("{app}") && !path.contains("{task}"), "{path}"),
             }
         }
-        assert_eq!(listings, ["DELETE /v1/namespaces/{name}", "GET /v1/apps", "GET /v1/tasks"]);
+        assert_eq!(listings, ["GET /v1/history/runs", "DELETE /v1/namespaces/{name}", "GET /v1/apps", "GET /v1/tasks"]);
     }
 
     #[test]
