@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rialto_client::{Client, new_change};
-use rialto_protocol::api::{Changed, JobRun, JobState, JobTask};
+use rialto_protocol::api::{Changed, JobRun, JobState, JobTask, listed};
 use tokio::time::sleep;
 
 use super::deadline::Deadline;
@@ -60,7 +60,9 @@ pub async fn until_stopped(client: &Client, name: &str, deadline: &Deadline) -> 
     let is_stopping = |task: &&JobTask| task.state == JobState::Running && task.reason.is_some();
     loop {
         let runs = retry(async || client.runs(name, true).await).await?.data.runs;
-        let Some(task) = runs.iter().flat_map(|run| &run.tasks).find(is_stopping) else { return Ok(()) };
+        let Some(task) = runs.iter().flat_map(|run| &run.tasks).find(is_stopping) else {
+            return warn_of_unconfirmed(client, &runs).await;
+        };
 
         if deadline.left().is_zero() {
             let message = format!("timed out: {} is cancelled, but has not stopped yet", task.task);
@@ -68,4 +70,24 @@ pub async fn until_stopped(client: &Client, name: &str, deadline: &Deadline) -> 
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Warns of the cancelled tasks whose machine is down. It may only be cut off, and still run them.
+async fn warn_of_unconfirmed(client: &Client, runs: &[JobRun]) -> Result<(), Failure> {
+    let mut tasks: Vec<&JobTask> = runs.iter().flat_map(|run| &run.tasks).collect();
+    tasks.retain(|task| task.state == JobState::Cancelled && task.machine.is_some() && task.exit_code.is_none());
+    if tasks.is_empty() {
+        return Ok(());
+    }
+
+    let machines = retry(async || client.machines().await).await?.data.machines;
+    for machine in machines.iter().filter(|machine| machine.state == "down") {
+        let name = &machine.name;
+        let there: Vec<&JobTask> = tasks.iter().copied().filter(|task| task.machine.as_ref() == Some(name)).collect();
+        if !there.is_empty() {
+            let there = listed(there.iter().map(|task| task.task.clone()));
+            report(one_line(&format!("warning: {name} is down; if it is only cut off, {there} can still succeed")));
+        }
+    }
+    Ok(())
 }

@@ -30,7 +30,9 @@ pub async fn retry(client: &Client, out: Output, retry: Retry) -> Result<Exit, F
     follow_within(retry.timeout, &listing, async {
         let retried = submit(client, name, body).await?;
         if retried.tasks.is_empty() {
-            report(format!("{} has no failed task to start again", name.whole));
+            let has_limits = retry.memory.is_some() || retry.deadline.is_some();
+            let limits = if has_limits { ", so its limits stay as they were" } else { "" };
+            report(format!("{} has no failed task to start again{limits}", name.whole));
         } else {
             report(format!("retrying {}", listed(retried.tasks.iter().cloned())));
         }
