@@ -20,7 +20,7 @@ use super::cp::ChunkReader;
 use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::human;
 use crate::output::{Output, one_line, report, report_unanswered};
-use destination::{Destination, default_parent};
+use destination::{Destination, default_parent, fetched_before, remove_abandoned};
 
 /// The number of outputs that are downloaded at once.
 const DOWNLOADS_MAX: usize = 4;
@@ -51,6 +51,7 @@ pub async fn fetch(
     report_unanswered(&outputs.unanswered);
     let path = outputs.tasks.iter().find_map(|task| task.output.as_ref()).map_or("", |output| output.path.as_str());
     let parent = dir.unwrap_or_else(|| default_parent(path));
+    remove_abandoned(&parent);
 
     // One missing output does not keep the others from being fetched.
     let downloads = stream::iter(&outputs.tasks).map(|task| fetch_task(client, task, &parent, partial));
@@ -119,12 +120,16 @@ async fn fetch_task(client: &Client, task: &TaskOutput, parent: &Path, partial: 
         Some(output) => {
             download(client, task, output, parent).await.map_err(|error| format!("from {}: {error}", output.machine))
         }
-        None => Err(task.error.clone().unwrap_or_else(|| "it has no output".into())),
+        // A pool may delete a machine as soon as its outputs are fetched.
+        None => {
+            let earlier = task.success_id.as_deref().and_then(|id| fetched_before(parent, &task.index, id));
+            earlier.ok_or_else(|| task.error.clone().unwrap_or_else(|| "it has no output".into()))
+        }
     };
     Fetched {
         task: task.task.clone(),
         machine: task.output.as_ref().map(|output| output.machine.clone()),
-        succeeded: task.succeeded,
+        succeeded: task.succeeded || task.success_id.is_some(),
         path: result.as_ref().ok().map(|dir| dir.display().to_string()),
         error: result.err(),
     }
@@ -133,14 +138,15 @@ async fn fetch_task(client: &Client, task: &TaskOutput, parent: &Path, partial: 
 /// Brings an output to its directory below `parent`, unless it is there already. Returns that directory.
 async fn download(client: &Client, task: &TaskOutput, output: &StoredOutput, parent: &Path) -> io::Result<PathBuf> {
     // Another run with the same name must not replace these results, which may be the last copy.
-    let owner = format!("{}#{}", task.task, output.generation);
+    let owner = format!("{}#{}#{}", task.task, output.generation, output.revision);
     let destination = Destination::new(parent, &task.index, &owner, &output.claim)?;
     if destination.is_current()? {
         return Ok(destination.dir);
     }
 
-    let mut archive = client.download_output(output).await.map_err(io::Error::other)?;
+    // An output counts as fetched once its machine has sent it, so find an unwritable directory first.
     let (_scratch, new) = destination.prepare()?;
+    let mut archive = client.download_output(output).await.map_err(io::Error::other)?;
     let (send, chunks) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
     let to = new.clone();
     let unpacking = tokio::task::spawn_blocking(move || unpack::unpack(ChunkReader::new(chunks), &to));
@@ -160,6 +166,6 @@ async fn download(client: &Client, task: &TaskOutput, output: &StoredOutput, par
     let unpacked = unpacking.await.map_err(io::Error::other)?;
     received.and(unpacked)?;
 
-    destination.commit(&new)?;
+    destination.commit(&new, task.success_id.as_deref())?;
     Ok(destination.dir)
 }

@@ -43,6 +43,8 @@ pub struct TaskOutput {
     pub output: Option<StoredOutput>,
     /// Whether the task has succeeded. The output of any other task may be incomplete.
     pub succeeded: bool,
+    /// While the ledger has the run, it identifies the attempt that has succeeded, even if `output` is absent.
+    pub success_id: Option<String>,
     /// Why `output` is absent.
     pub error: Option<String>,
 }
@@ -58,6 +60,8 @@ pub struct StoredOutput {
     pub machine_id: String,
     /// Tells apps with the same name apart.
     pub generation: u32,
+    /// Tells the runs of successive deploys apart.
+    pub revision: String,
     pub service: String,
     pub slot: String,
     pub attempt: u32,
@@ -156,6 +160,13 @@ pub fn choose(
     let judged = runs.iter().copied().find(|found| found.run.as_deref() == run);
     stored.retain(|output| parts(&output.slot).0 == run);
 
+    // The run of an earlier deploy has the same slots.
+    if judged.is_none()
+        && let Some(last) = stored.iter().copied().max_by_key(|output| output.created_at)
+    {
+        stored.retain(|output| output.revision == last.revision);
+    }
+
     let mut tasks: BTreeMap<(u32, String), Attempts<'_>> = BTreeMap::new();
     let key = |slot: &str| (parts(slot).1, slot.to_string());
     for task in judged.into_iter().flat_map(|run| &run.tasks) {
@@ -190,9 +201,13 @@ pub fn choose(
             Some(judged) => by_ledger(judged, &attempts.stored, unanswered),
             None => by_notes(&attempts.stored, unanswered),
         };
+        let success = judged.zip(attempts.judged).filter(|(_, one)| one.state == JobState::Succeeded);
+        let success_id = success.map(|(run, one)| format!("{}/{task}/{}", run.id, one.attempt));
+
+        let found = TaskOutput { task, index, success_id, ..TaskOutput::default() };
         match chosen {
-            Ok((output, succeeded)) => TaskOutput { task, index, output: Some(output.clone()), succeeded, error: None },
-            Err(error) => TaskOutput { task, index, output: None, succeeded: false, error: Some(error) },
+            Ok((output, succeeded)) => TaskOutput { output: Some(output.clone()), succeeded, ..found },
+            Err(error) => TaskOutput { error: Some(error), ..found },
         }
     };
 
@@ -343,6 +358,17 @@ mod tests {
     }
 
     #[test]
+    fn a_success_keeps_its_id_without_its_output() {
+        let id = |attempt: u32, state: &str, stored: &[StoredOutput]| {
+            let app = app(None, &[task("1", attempt, "m1", state)]);
+            choose(Selector::of("sweep"), Some(&app), stored, &[]).unwrap().tasks.remove(0).success_id
+        };
+        assert_eq!(id(1, "succeeded", &[]), id(1, "succeeded", &[stored("1", 1, "m1", Some(0))]));
+        assert_ne!(id(1, "succeeded", &[]), id(2, "succeeded", &[]));
+        assert_eq!(id(1, "failed", &[]), None);
+    }
+
+    #[test]
     fn the_judge_decides_whether_a_task_has_succeeded() {
         // The first task was stopped because its gang had succeeded. The second has exited with 0 on its cancellation.
         let app = app(None, &[task("1", 1, "m1", "succeeded"), task("2", 1, "m1", "cancelled")]);
@@ -402,6 +428,11 @@ mod tests {
         let earlier = StoredOutput { generation: 7, created_at: 0, ..stored("2", 1, "m1", Some(0)) };
         let found = chosen("sweep", None, &[earlier, stored("1", 1, "m1", Some(0))], &[]);
         assert!(found[0] == "1/1" && found[1].starts_with("no machine has"), "{found:?}");
+
+        let changed = StoredOutput { revision: "changed".into(), ..stored("1", 2, "m1", Some(0)) };
+        let deploys = [stored("1", 1, "m1", Some(0)), stored("2", 1, "m1", Some(0)), changed];
+        let found = chosen("sweep", None, &deploys, &[]);
+        assert!(found[0] == "1/2" && found[1].starts_with("no machine has"), "{found:?}");
 
         let runs = [stored("rbbbbbbb-2", 1, "m1", Some(0)), stored("raaaaaaa-1", 2, "m1", Some(0))];
         let found = chosen("sweep.run", None, &runs, &[]);
