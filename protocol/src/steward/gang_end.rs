@@ -2,6 +2,9 @@
 //!
 //! The other members would wait for that task for ever. They are stopped, and get outcomes that *follow* its own.
 //! Those are withdrawn with it, for example when the job gets more retries, so that the gang starts again as a whole.
+//!
+//! A task that is added to a finished gang would wait for ever too. It follows the gang's failure. After the success of
+//! a gang that ends with its first task, all tasks run again.
 
 use super::array;
 use super::reconcile::{Plan, Work};
@@ -22,8 +25,9 @@ pub(crate) fn is_follower_reason(reason: &str) -> bool {
 }
 
 /// Adapts a plan for individual tasks to a gang that has failed, or no longer has. Returns whether it is such a gang.
+/// The gang must not be running in rounds.
 pub(super) fn plan(work: &Work<'_>, claims: &Slots, loss: impl Fn(&ClaimEntry) -> Loss, plan: &mut Plan) -> bool {
-    if !work.spec.is_batch() || work.spec.restarts_together() {
+    if !work.spec.is_batch() {
         return false;
     }
 
@@ -39,6 +43,13 @@ pub(super) fn plan(work: &Work<'_>, claims: &Slots, loss: impl Fn(&ClaimEntry) -
             Some(outcome) if outcome.exit_code != Some(0) => failure = Some(outcome.clone()),
             Some(_) => {}
         }
+    }
+    if work.spec.restarts_together() && (failure.is_none() || unfinished.is_empty()) {
+        let has_grown = work.spec.ends_with_first() && !unfinished.is_empty();
+        if has_grown {
+            withdraw_all(work, plan);
+        }
+        return has_grown;
     }
     if failure.is_none() && followers.is_empty() {
         return false;
@@ -69,6 +80,16 @@ pub(super) fn plan(work: &Work<'_>, claims: &Slots, loss: impl Fn(&ClaimEntry) -
         }
     }
     true
+}
+
+/// Withdraws the outcomes of all members, so that the next pass starts a round.
+fn withdraw_all(work: &Work<'_>, plan: &mut Plan) {
+    plan.missing.clear();
+    for slot in array::slots(None, work.spec.replicas) {
+        if let Some(outcome) = work.outcomes.get(&slot).filter(|outcome| outcome.revision == work.revision) {
+            plan.outcomes.push(Outcome { revision: WITHDRAWN, ..outcome.clone() });
+        }
+    }
 }
 
 /// The outcome of a slot that ends because of `failure`. It must win over the `recorded` one of an earlier run.

@@ -382,7 +382,7 @@ impl<C: ClusterState> Pass<'_, C> {
         let spec = work.spec;
         let loss = |entry: &ClaimEntry| loss_of(cluster, spec, &entry.owner);
 
-        if gang_end::plan(work, claims, loss, plan) {
+        if last_round.is_none() && gang_end::plan(work, claims, loss, plan) {
             return outdated.clear();
         }
 

@@ -24,10 +24,13 @@ struct Round<'a>(Vec<(&'a str, &'a ClaimEntry, Loss)>);
 
 /// The highest attempt number so far, if the service runs in rounds. The next round takes the number after it.
 ///
-/// Slots that are added to a finished job have no round to join, so they run as in any other gang.
+/// Slots that are added to a finished job have no round to join. They run as in any other gang, unless `gang_end`
+/// decides otherwise.
 pub(super) fn last_attempt(work: &Work<'_>, claims: &Slots) -> Option<u32> {
-    let has_finished = || work.outcomes.values().any(|outcome| outcome.revision == work.revision);
-    if !work.spec.restarts_together() || has_finished() {
+    // A retry does not withdraw the outcomes of slots that the job no longer has.
+    let is_result =
+        |outcome: &Outcome| outcome.revision == work.revision && array::is_own(&outcome.slot, work.spec.replicas);
+    if !work.spec.restarts_together() || work.outcomes.values().any(is_result) {
         return None;
     }
     let claimed = claims.values().flatten().map(|entry| entry.claim.attempt);

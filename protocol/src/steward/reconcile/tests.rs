@@ -1,6 +1,7 @@
 //! Tests for the plan of one service.
 
 use super::*;
+use crate::model::gang::EndsWith;
 use crate::model::rollout::Phase;
 use crate::model::{Batch, Restart};
 
@@ -76,6 +77,64 @@ fn a_running_gang_is_not_stopped_for_a_revision_that_waits_for_a_dependency() {
         let plan = plan(&spec, gate, None, &claims(&[ClaimState::Running; 2]));
         assert_eq!(plan.stop.len(), stops, "{gate:?}");
     }
+}
+
+/// The plan for a gang at revision 1 that ends with its first task. `results` has slots with their exit codes.
+fn plan_with_first(replicas: u32, results: &[(&str, i32)], claims: &Slots) -> Plan {
+    let mut spec = ServiceSpec { replicas, gang: true, restart: Restart::No, ..ServiceSpec::default() };
+    let mut options = spec.container.options().clone();
+    options.ends_with = EndsWith::First;
+    spec.container.set_options(options);
+
+    let mut outcomes = BTreeMap::new();
+    for &(slot, code) in results {
+        let outcome = Outcome {
+            slot: slot.into(),
+            revision: 1,
+            attempt: 0,
+            exit_code: Some(code),
+            lost: false,
+            reason: None,
+            ended_at: None,
+            machine: None,
+        };
+        outcomes.insert(slot.to_string(), outcome);
+    }
+
+    let work = Work {
+        spec: &spec,
+        revision: 1,
+        outcomes: &outcomes,
+        runs: None,
+        cursor: 0,
+        gate: None,
+        machines: None,
+        given: &BTreeSet::new(),
+        order: None,
+        progress: None,
+        watch: RolloutTimers::default(),
+    };
+    reconcile(Now { ms: 1, wall: 1 }, Some(work), claims, &Calm)
+}
+
+#[test]
+fn a_task_that_is_added_to_a_finished_gang_does_not_start_alone() {
+    for (replicas, code, expected) in [
+        (2, 0, vec![]),
+        (2, 7, vec![]),
+        (3, 0, vec![("1", reopen::WITHDRAWN), ("2", reopen::WITHDRAWN)]),
+        (3, 7, vec![("3", 1)]),
+    ] {
+        let plan = plan_with_first(replicas, &[("1", code), ("2", code)], &Slots::new());
+        let recorded: Vec<(&str, u64)> = plan.outcomes.iter().map(|one| (one.slot.as_str(), one.revision)).collect();
+        assert_eq!((recorded, plan.missing.len()), (expected, 0), "{replicas} tasks after exit code {code}");
+    }
+}
+
+#[test]
+fn a_gang_ends_with_its_first_task_despite_the_outcome_of_a_removed_slot() {
+    let plan = plan_with_first(2, &[("3", 7)], &claims(&[ClaimState::Exited, ClaimState::Running]));
+    assert_eq!(plan.stop, [(PeerId([1; 32]), ClaimId([1; 16]), StopReason::Ungathered)]);
 }
 
 /// All tasks were lost just as the service changed. The previous revision is known, so a new one that keeps failing can
