@@ -145,6 +145,10 @@ fn outcomes(work: &Work<'_>, rounds: &[Round<'_>]) -> Option<Vec<Outcome>> {
     }
     let members = latest.by_slot(|_| true);
     let of_slot = |slot: String| match members.get(slot.as_str()) {
+        // A task that exits with 0 when it is stopped has not finished its work.
+        Some(entry) if entry.claim.exit_code == Some(0) && !has_succeeded(spec, &entry.claim) => {
+            Outcome { exit_code: None, ..outcome(&slot, entry, work.revision, false) }
+        }
         Some(entry) => outcome(&slot, entry, work.revision, false),
         // The task was released before it started.
         None => {

@@ -137,6 +137,23 @@ fn a_gang_ends_with_its_first_task_despite_the_outcome_of_a_removed_slot() {
     assert_eq!(plan.stop, [(PeerId([1; 32]), ClaimId([1; 16]), StopReason::Ungathered)]);
 }
 
+#[test]
+fn a_member_that_a_failed_gang_has_stopped_does_not_succeed() {
+    let entries = |state: ClaimState, code: i32, reason: Option<&str>| {
+        let ended = Claim { attempt: 1, revision: 1, state, started_at: Some(1), ..Claim::default() };
+        let claim = Claim { exit_code: Some(code), reason: reason.map(String::from), ..ended };
+        vec![ClaimEntry { owner: PeerId([1; 32]), claim: claim.into(), ended_ms: 0 }]
+    };
+    let claims = Slots::from([
+        ("1".to_string(), entries(ClaimState::Stopped, 0, Some(crate::wire::GANG_ENDED))),
+        ("2".to_string(), entries(ClaimState::Exited, 0, None)),
+        ("3".to_string(), entries(ClaimState::Exited, 5, None)),
+    ]);
+
+    let codes: Vec<Option<i32>> = plan_with_first(3, &[], &claims).outcomes.iter().map(|one| one.exit_code).collect();
+    assert_eq!(codes, [None, Some(0), Some(5)]);
+}
+
 /// All tasks were lost just as the service changed. The previous revision is known, so a new one that keeps failing can
 /// be rolled back.
 #[test]
