@@ -37,6 +37,8 @@ class MockPeer(socketserver.ThreadingUnixStreamServer):
         self.is_closed = False
         self.is_up = True
         self.sessions = 0
+        # Further headers of streams and sessions.
+        self.stream_headers = b""
         # A new session waits for this event, as one with a dead machine does.
         self.is_reachable = threading.Event()
         self.is_reachable.set()
@@ -136,7 +138,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     do_GET = do_PUT = do_POST = do_DELETE = answer
 
     def stream_events(self, sent):
-        self.wfile.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n%s\r\n" % self.server.stream_headers)
         while not self.server.is_closed:
             with self.server.changed:
                 if sent == len(self.server.events):
@@ -151,7 +153,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.server.sessions += 1
         self.server.is_reachable.wait()
         self.budget, self.sending = self.server.session_budget(), threading.Lock()
-        self.wfile.write(b"HTTP/1.1 101 Switching Protocols\r\n\r\n")
+        self.wfile.write(b"HTTP/1.1 101 Switching Protocols\r\n%s\r\n" % self.server.stream_headers)
         if not (opening := self.read_frame()):
             return
 

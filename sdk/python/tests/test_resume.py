@@ -56,6 +56,12 @@ def test_a_call_ends_while_the_peer_is_away_and_runs_once(peer, begin, tmp_path,
     assert capsys.readouterr().err == "meanwhile\n"
 
 
+def test_a_peer_that_is_shutting_down_can_accept_a_session_or_a_stream(peer):
+    peer.stream_headers = b"Connection: close\r\n"
+    with peer.executor() as pool:
+        assert pool.submit(abs, -1).result(timeout=60) == 1
+
+
 def test_sessions_that_break_at_any_byte_lose_and_repeat_nothing(peer, tmp_path, capsys):
     chance = random.Random(1)
     # The first sessions break at each step of the worker's start.

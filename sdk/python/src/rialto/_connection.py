@@ -70,6 +70,14 @@ class Address:
         return f"{'https' if self.trust else 'http'}://{host}:{self.port}" if self.port else self.host
 
 
+class StreamResponse(http.client.HTTPResponse):
+    """A response that leaves its socket to the connection, even if a peer that shuts down sends `Connection: close`."""
+
+    def begin(self) -> None:
+        super().begin()
+        self.will_close = False
+
+
 class Connection(http.client.HTTPConnection):
     """An open HTTP connection to a peer."""
 

@@ -17,7 +17,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from . import errors
-from ._connection import BROKEN, CONNECT_SECONDS, Address, Connection, interrupt
+from ._connection import BROKEN, CONNECT_SECONDS, Address, Connection, StreamResponse, interrupt
 from ._peers import Peers
 
 Json = dict[str, Any]
@@ -284,6 +284,7 @@ class Transport:
             body = None if request.body is None else json.dumps(request.body, separators=(",", ":")).encode()
             connection.sock.settimeout(request.response_seconds)
             connection.request(request.method, self._target(request), body, self._headers(connection.address, request))
+            connection.response_class = StreamResponse if is_stream else HTTPResponse
             response = connection.getresponse()
             if is_stream and response.status < 300:
                 return connection, response, {}
