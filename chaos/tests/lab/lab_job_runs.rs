@@ -18,7 +18,8 @@ services:
       - -c
       - |
         trap 'exit 0' TERM
-        [ $$RIALTO_TASK_INDEX = 1 ] || [ $$RIALTO_MEMORY_BYTES = 134217728 ] || { echo hanging; sleep 900 & wait; }
+        limit=$$(cat /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes 2>/dev/null)
+        [ $$RIALTO_TASK_INDEX = 1 ] || [ "$$limit" = 134217728 ] || { echo hanging; sleep 900 & wait; }
     x-rialto: {count: 2}
   load:
     image: host
