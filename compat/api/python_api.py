@@ -145,9 +145,12 @@ def _text(annotation: Any) -> str:
 
 
 def _alternatives(annotation: str) -> set[str]:
-    """Splits a union into its members."""
+    """Splits a union into its members. A `Literal` is the union of its values."""
 
     def split(node: ast.expr) -> set[str]:
+        match node:
+            case ast.Subscript(value=ast.Name(id="Literal"), slice=ast.Tuple(elts=values)):
+                return {f"Literal[{ast.unparse(value)}]" for value in values}
         return split(node.left) | split(node.right) if isinstance(node, ast.BinOp) else {ast.unparse(node)}
 
     return split(ast.parse(annotation, mode="eval").body) if annotation else set()

@@ -22,7 +22,9 @@ def test_the_sdk_keeps_the_names_and_signatures_of_each_release():
 SAMPLE = """
 from __future__ import annotations
 from dataclasses import dataclass
-from typing import TypedDict
+from typing import Literal, TypedDict
+
+def wait(until: Literal["up", "down"]) -> Literal["yes", "no"]: ...
 
 def run(image: str, /, count: int = 1, *rest: str, wait: bool = True) -> int | None: ...
 
@@ -77,6 +79,7 @@ def changed(tmp_path, monkeypatch):
         ("image: str, /", "name: str = '', /"),
         ("count: int", "count: int | str"),
         ("-> int | None", "-> int"),
+        ('"up", "down"', '"up", "down", "gone"'),
         ("Failed(TimeoutError)", "Failed(TimeoutError, LookupError)"),
         ("cpus: float", "cpus: float\n    memory: int"),
         ("code: int = 0", "code: int = 0\n    note: str = ''"),
@@ -101,6 +104,8 @@ def test_a_compatible_change_passes(changed, old, new):
         ("wait: bool = True", "wait: bool = True, user: str", "parameter user is new and required"),
         ("image: str", "image: bytes", "parameter image accepts bytes instead of str"),
         ("-> int | None", "-> int | str | None", "gives int | str | None"),
+        ('"up", "down"', '"up"', "parameter until accepts"),
+        ('"yes", "no"', '"yes", "no", "maybe"', "gives Literal"),
         ("Failed(TimeoutError)", "Failed(OSError)", "no longer derives from builtins.TimeoutError"),
         ("cpus: float", "cores: float", "sample.Options.cpus was removed"),
         (", total=False", "", "sample.Options.cpus: is now required"),
