@@ -67,7 +67,7 @@ async function render() {
   scrollTo(0, 0);
   if (!found)
     return root.append(
-      empty("This page does not exist", "Check the address.", h("a", { href: href("/") }, "Go to the cluster")),
+      empty("This page does not exist", "Check the address.", h("a", { href: href("/") }, "Go to the overview")),
     );
   try {
     const view = await found.route.load();

@@ -7,8 +7,8 @@ import { icon } from "./core/icons.js";
 import { pause } from "./core/live.js";
 import { currentPath, href, navigate } from "./core/router.js";
 import { can, session } from "./core/session.js";
-import { button, facts } from "./core/widgets.js";
-import { routes } from "./routes.js";
+import { button, facts, tabs } from "./core/widgets.js";
+import { routes, sections } from "./routes.js";
 
 const THEME = "rialto.theme";
 const NAMESPACES_EVERY_MS = 15_000;
@@ -28,12 +28,36 @@ function toggleTheme() {
 }
 
 function destinations() {
-  return routes.filter((route) => route.icon && can(route.role ?? "viewer"));
+  return routes.filter((route) => route.section && can(route.role ?? "viewer"));
+}
+
+/** The destination that the current view is, or that lists what it shows. */
+function currentDestination() {
+  return destinations().find((route) => route.path === `/${currentPath().split("/")[1]}`);
+}
+
+function menuLinks() {
+  const current = currentDestination()?.section;
+  return sections.map(({ title, icon: name }) => {
+    const first = destinations().find((route) => route.section === title);
+    return first && h("a", { href: href(first.path), "aria-current": title === current && "page" }, icon(name), title);
+  });
+}
+
+/** The pages under the current entry of the menu. The page of a single object has its own tabs instead. */
+function sectionTabs() {
+  const current = currentDestination();
+  const siblings = destinations().filter((route) => route.section === current?.section);
+  if (siblings.length < 2 || current?.path !== currentPath().replace(/\/$/, "")) return null;
+  return tabs(
+    siblings.map((route) => [route.title, href(route.path), route === current]),
+    "Pages",
+  );
 }
 
 /** @param {AbortSignal} signal */
 function namespacePicker(signal) {
-  const section = destinations().find((route) => route.path === `/${currentPath().split("/")[1]}`);
+  const section = currentDestination();
   const select = h("select", { onchange: () => navigate(href(section?.path ?? "/", { namespace: select.value })) });
   const draw = () => {
     const names = [...new Set([...session.namespaces, session.namespace])];
@@ -58,29 +82,19 @@ function namespacePicker(signal) {
 
 /** @param {HTMLElement} main @param {AbortSignal} signal @param {() => void} signOut */
 export function shell(main, signal, signOut) {
-  const section = `/${currentPath().split("/")[1]}`;
-  const links = destinations().map((route, index, all) => [
-    route.group && route.group !== all[index - 1]?.group && h("h2", null, route.group),
-    h(
-      "a",
-      { href: href(route.path), "aria-current": route.path === section && "page" },
-      icon(route.icon ?? ""),
-      route.title,
-    ),
-  ]);
   const toggle = () => menu.setAttribute("aria-expanded", String(sidebar.classList.toggle("open")));
   const menu = h(
     "button",
     { class: "button quiet menu", "aria-label": "Menu", "aria-expanded": "false", onclick: toggle },
     icon("menu"),
   );
-  const role = can("cluster") ? "cluster administrator" : session.user?.role;
+  const role = can("cluster") ? "cluster admin" : session.user?.role;
   const sidebar = h(
     "aside",
     { class: "sidebar" },
     h("div", { class: "top" }, h("a", { class: "brand", href: href("/") }, icon("logo"), "Rialto"), menu),
     namespacePicker(signal),
-    h("nav", { "aria-label": "Main" }, links),
+    h("nav", { "aria-label": "Main" }, menuLinks()),
     h(
       "footer",
       null,
@@ -89,7 +103,8 @@ export function shell(main, signal, signOut) {
       button("", signOut, { kind: "quiet", small: true, icon: "signout", title: "Sign out" }),
     ),
   );
-  return [h("button", { class: "button skip", onclick: () => main.focus() }, "Skip to content"), sidebar, main];
+  const skip = h("button", { class: "button skip", onclick: () => main.focus() }, "Skip to content");
+  return [skip, sidebar, h("div", { class: "page" }, sectionTabs(), main)];
 }
 
 function showShortcuts() {

@@ -6,7 +6,7 @@ import { live } from "../core/live.js";
 import { empty, prose } from "../core/states.js";
 import { table } from "../core/table.js";
 import { badge, card, time } from "../core/widgets.js";
-import { machineLink } from "../workloads/tasks.js";
+import { machineLink, plainReason } from "../workloads/tasks.js";
 
 /** @param {HTMLElement} root @param {string} app @param {AbortSignal} signal */
 export function eventsTab(root, app, signal) {
@@ -20,7 +20,7 @@ export function eventsTab(root, app, signal) {
       { title: "Subject", class: "wide", cell: (event) => event.subject },
       {
         title: "Details",
-        cell: (event) => h("p", null, h("b", { class: "narrow" }, event.subject), prose(event.text)),
+        cell: (event) => h("p", null, h("b", { class: "narrow" }, event.subject), prose(plainReason(event.text))),
       },
       { title: "Recorded by", class: "wide", cell: (event) => machineLink(event.machine) },
     ],

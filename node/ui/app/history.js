@@ -10,37 +10,20 @@ import { can } from "../core/session.js";
 import { empty, errorNotice, notice } from "../core/states.js";
 import { action, badge, button, card, time } from "../core/widgets.js";
 import { hasChanges, planView } from "../workloads/plan.js";
+import { resultLabel, shortRevision } from "../workloads/revisions.js";
 
 /** @typedef {import("../workloads/plan.js").Plan} Plan */
 /** @typedef {{changes: Plan, rollback: Plan, services: Record<string, unknown>}} RevisionDetail */
 
 const PAGE_REVISIONS = 50;
-/** The IDs of the CLI begin with the time, so their ends tell them apart. */
-const short = (/** @type {Api.Revision} */ { revision }) => revision.slice(-8);
-
-/** @type {Record<string, [label: string, tone: import("../core/states.js").Tone]>} */
-const STATES = {
-  open: ["in progress", "info"],
-  succeeded: ["succeeded", "ok"],
-  failed: ["failed", "bad"],
-  rolled_back: ["rolled back", "bad"],
-  superseded: ["superseded", "muted"],
-  cancelled: ["cancelled", "muted"],
-};
-
-/** @param {Api.ChangeResult} result @returns {[label: string, tone: import("../core/states.js").Tone]} */
-function resultLabel({ state = "open", paused, awaits_promotion }) {
-  if (state === "open" && paused?.length) return ["paused", "warn"];
-  if (state === "open" && awaits_promotion?.length) return ["awaiting promotion", "warn"];
-  return STATES[state] ?? ["unknown", "muted"];
-}
+const short = (/** @type {Api.Revision} */ { revision }) => shortRevision(revision);
 
 /** What became of a change, or what it waits for. @param {Api.ChangeResult} result */
 function resultNotice(result) {
   const [label, tone] = resultLabel(result);
   const details = [
     result.reason,
-    result.replaced_by && `the change ${result.replaced_by.slice(-8)} has replaced it`,
+    result.replaced_by && `the change ${shortRevision(result.replaced_by)} has replaced it`,
     result.running_jobs?.length && `these jobs had not ended by then: ${result.running_jobs.join(", ")}`,
     ...(result.warnings ?? []),
   ];

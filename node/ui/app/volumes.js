@@ -8,7 +8,7 @@ import { can } from "../core/session.js";
 import { prose } from "../core/states.js";
 import { table } from "../core/table.js";
 import { action, card, copyable, link } from "../core/widgets.js";
-import { backupState } from "../workloads/backups.js";
+import { backupState, volumesOf } from "../workloads/backups.js";
 import { copyList, volumeState } from "../workloads/copies.js";
 import { machineLink } from "../workloads/tasks.js";
 
@@ -33,13 +33,13 @@ async function perform(route, expected, body) {
 const paragraphs = (/** @type {string[]} */ notes) => notes.map((note) => h("p", null, prose(note)));
 
 /** @param {string} app */
-async function backUp(app) {
+export async function backUp(app) {
   const { notes, result } = await perform(path`/v1/apps/${app}/backups`, "saved");
   dialog(`Backed up ${app}`, paragraphs([...notes, `The backup has the ID ${result.id}.`]));
 }
 
 /** @param {string} app */
-async function drill(app) {
+export async function drill(app) {
   const { notes, result } = await perform(path`/v1/apps/${app}/drill`, "passed", {});
   dialog(
     `The drill of ${app} passed`,
@@ -48,7 +48,7 @@ async function drill(app) {
 }
 
 /** Shows the plan of the chosen backup, and restores exactly that one. @param {string} app */
-async function restore(app) {
+export async function restore(app) {
   /** @type {Api.AppBackups} */
   const { backups } = await api.get(path`/v1/apps/${app}/backups`);
   const whole = backups.filter(({ missing }) => !missing.length).reverse();
@@ -97,8 +97,7 @@ export function volumesCard(app) {
     ],
   });
   return (/** @type {Api.VolumeDetails[]} */ volumes) => {
-    const isOwn = (/** @type {string} */ name) => name.startsWith(`${app}/`);
-    const own = volumes.filter((row) => row.state !== "given up" && [row.name, ...row.services].some(isOwn));
+    const own = volumesOf(app, volumes);
     const options = { small: true, disabled: !own.some((row) => row.backup) };
     const actions = can("deployer") && [
       action("Back up", () => backUp(app), options),

@@ -1,9 +1,10 @@
-// The card about the scheduled backups of the cluster and its volumes. It is absent while none is scheduled.
+// The card about the scheduled backups of the cluster and its volumes.
 
 import { api } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { bytes, count, duration, listed } from "../core/format.js";
 import { live } from "../core/live.js";
+import { prose } from "../core/states.js";
 import { badge, card, facts } from "../core/widgets.js";
 
 /**
@@ -17,7 +18,8 @@ function state({ backup }, findings) {
   if (has("backup_missing")) return badge("incomplete", "warn");
   if (has("backup_unproven")) return badge("unproven", "warn");
   if (backup?.running_on) return badge(`running on ${backup.running_on}`, "info");
-  return !backup?.policy || backup.last ? badge("up to date", "ok") : badge("scheduled");
+  if (!backup?.policy) return badge("the cluster's state has no backup", "warn");
+  return backup.last ? badge("on schedule", "ok") : badge("scheduled");
 }
 
 /** @param {Api.VolumeBackupStatus[]} volumes */
@@ -38,15 +40,14 @@ export function backupCard(signal) {
     const missing = findings.filter(({ kind }) => kind === "backup_missing").map(({ subject }) => subject);
     const { policy, last } = status.backup ?? {};
     const volumes = status.volume_backups ?? [];
-    if (!policy && !volumes.length) return null;
     const age = last && `${duration(1000 * (last.age_seconds ?? 0))} ago, ${bytes(last.bytes ?? 0)}`;
     return card(
-      { title: "Backup" },
+      { title: "The whole cluster" },
       facts([
         ["State", state(status, findings)],
         ["Without a backup", listed(missing, 5)],
         ["Volumes", volumeSummary(volumes)],
-        ["Cluster", policy ? (age ?? "None yet") : "Not scheduled"],
+        ["Cluster's state", policy ? (age ?? "None yet") : prose("Not scheduled. `rialto backups enable` sets it up.")],
         ["Target", policy?.to],
         ["Schedule", policy?.schedule],
       ]),

@@ -2,7 +2,10 @@
 
 import { api } from "../core/api.js";
 import { h } from "../core/dom.js";
+import { icon } from "../core/icons.js";
 import { live } from "../core/live.js";
+import { menu } from "../core/menu.js";
+import { href } from "../core/router.js";
 import { can } from "../core/session.js";
 import { notice, prose } from "../core/states.js";
 import { action, card, time } from "../core/widgets.js";
@@ -23,6 +26,16 @@ const RISKS_MAX = 10;
 /** No text of the forecast starts with a name. @param {string} text */
 const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 
+/** @param {string} mode */
+function controls(mode) {
+  /** @type {(label: string, next: string) => HTMLElement} */
+  const setMode = (label, next) => action(label, () => api.put("/v1/forecast", { mode: next }), { small: true });
+  return [
+    h("a", { class: "button small", href: href("/what-if") }, icon("whatif"), "What if"),
+    mode === "off" ? setMode("Switch on", "auto") : menu([setMode("Switch off", "off")]),
+  ];
+}
+
 /** @param {AbortSignal} signal */
 export function forecastCard(signal) {
   const root = h("div", { class: "standing-forecast" });
@@ -34,8 +47,7 @@ export function forecastCard(signal) {
     const tone = survives === false ? "bad" : risks.length || state === "failed" ? "warn" : survives ? "ok" : "info";
     const items = risks.slice(0, RISKS_MAX).map(({ text }) => h("li", null, prose(sentence(text))));
     const rest = risks.length > RISKS_MAX && h("li", null, prose("`rialto forecast status` lists the others."));
-    const [label, next] = mode === "off" ? ["Switch on", "auto"] : ["Switch off", "off"];
-    const actions = can("cluster") && action(label, () => api.put("/v1/forecast", { mode: next }), { small: true });
+    const actions = can("cluster") && controls(mode);
     const checked = checkedAt && ["Checked ", time(checkedAt), "."];
     return card(
       { title: "Forecast", actions },

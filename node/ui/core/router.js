@@ -17,8 +17,7 @@ const BASE = "/ui";
  * @property {string} path For example `/apps/:app/:tab?`.
  * @property {string} title
  * @property {() => Promise<View>} load
- * @property {string} [icon] Puts the route in the navigation.
- * @property {string} [group] Its heading in the navigation.
+ * @property {string} [section] Makes the route a tab under this entry of the menu.
  * @property {string} [key] The key that opens it after `g`.
  * @property {Api.Role | "cluster"} [role] The least role that sees it in the navigation.
  */

@@ -2,6 +2,7 @@
 
 import { h, keep, update } from "./dom.js";
 import { byName, number } from "./format.js";
+import { menu, openMenu } from "./menu.js";
 import { setQuery } from "./router.js";
 import { empty } from "./states.js";
 import { button } from "./widgets.js";
@@ -13,10 +14,21 @@ import { button } from "./widgets.js";
  * @property {string} title
  * @property {(row: Row) => Child} cell
  * @property {(row: Row) => string | number} [sort] Makes the column sortable.
- * @property {string} [class] `number` aligns right, `actions` holds buttons, and `wide` is hidden on phones.
+ * @property {string} [class] `number` aligns right, and `wide` is hidden on phones. `actions` holds buttons, which
+ *   become one menu if a row has several.
  */
 
 const PAGE_ROWS = 100;
+
+/** @template Row @param {Column<Row>} column @param {Row} row */
+function cell(column, row) {
+  const content = column.cell(row);
+  const controls =
+    column.class === "actions" ? [content].flat(Infinity).filter((one) => one instanceof HTMLElement) : [];
+
+  // A narrow table has no heading, so each cell names its column.
+  return h("td", { class: column.class, "data-label": column.title }, controls.length > 1 ? menu(controls) : content);
+}
 
 /**
  * Creates a table once per view. The result takes the current rows and returns the table's element.
@@ -38,6 +50,8 @@ export function table({ columns: all, key, empty: whenEmpty, search }) {
   let sorted = null;
   let direction = 1;
   let limit = PAGE_ROWS;
+  /** @type {Map<string, number>} The position of each row that is drawn. */
+  let positions = new Map();
   const oninput = () => {
     setQuery({ q: filter.value });
     draw();
@@ -71,11 +85,18 @@ export function table({ columns: all, key, empty: whenEmpty, search }) {
   function draw() {
     if (!rows.length) return update(root, placeholder);
     const found = selected();
+
+    // Moving a row would close its menu, so the order stays while one is open.
+    const position = (/** @type {Row} */ row) => positions.get(key(row)) ?? positions.size;
+    if (openMenu(root)) found.sort((a, b) => position(a) - position(b));
+    const shown = found.slice(0, limit);
+    positions = new Map(shown.map((row, index) => [key(row), index]));
+
     const line = (/** @type {Row} */ row) =>
       h(
         "tr",
         { key: key(row) },
-        columns.map((column) => h("td", { class: column.class }, column.cell(row))),
+        columns.map((column) => cell(column, row)),
       );
     const more = () => {
       limit += PAGE_ROWS;
@@ -93,12 +114,7 @@ export function table({ columns: all, key, empty: whenEmpty, search }) {
       h(
         "div",
         { class: "scroll" },
-        h(
-          "table",
-          null,
-          h("thead", null, h("tr", null, columns.map(heading))),
-          h("tbody", null, found.slice(0, limit).map(line)),
-        ),
+        h("table", null, h("thead", null, h("tr", null, columns.map(heading))), h("tbody", null, shown.map(line))),
       ),
       !found.length && empty("Nothing matches", "Change or clear the filter."),
       found.length > limit && h("div", { class: "table-more" }, button("Show more", more, { small: true })),

@@ -61,10 +61,10 @@ export function link(to, label, query) {
 }
 
 /** Links to the parts of a page. @param {Array<[label: string, url: string, isCurrent: boolean]>} items */
-export function tabs(items) {
+export function tabs(items, name = "Sections") {
   const tab = (/** @type {(typeof items)[0]} */ [label, url, isCurrent]) =>
     h("a", { href: url, "aria-current": isCurrent && "page" }, label);
-  return h("nav", { class: "tabs", "aria-label": "Sections" }, items.map(tab));
+  return h("nav", { class: "tabs", "aria-label": name }, items.map(tab));
 }
 
 /**
@@ -77,6 +77,13 @@ export function segmented(label, options, current, choose) {
     h("button", { type: "button", "aria-pressed": String(value === current), onclick: () => choose(value) }, text),
   );
   return h("div", { class: "segmented", role: "group", "aria-label": label }, buttons);
+}
+
+/** A filter that is on or off. @param {string} label @param {boolean} isOn @param {(isOn: boolean) => void} choose */
+export function checkbox(label, isOn, choose) {
+  const onchange = (/** @type {Event} */ event) =>
+    choose(/** @type {HTMLInputElement} */ (event.currentTarget).checked);
+  return h("label", { class: "checkbox" }, h("input", { type: "checkbox", checked: isOn, onchange }), label);
 }
 
 /** A state with its colour. @param {string} state @param {Tone} [tone] */

@@ -98,13 +98,12 @@ export function app({ root, params, query, signal }) {
     const subtitle = [
       count(summary.services.length, "service"),
       `${summary.ready} of ${count(summary.wanted, "task")} ready`,
-      app.steward && `steward ${app.steward}`,
     ];
     return [
       pageHeader(name, {
         parent,
         status: [badge(summary.state, warning && summary.tone === "ok" ? "muted" : summary.tone), warning],
-        subtitle: subtitle.filter(Boolean).join(" · "),
+        subtitle: subtitle.join(" · "),
         actions: appActions(app),
       }),
       !!app.conflicts?.length &&

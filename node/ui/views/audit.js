@@ -9,6 +9,7 @@ import { can, session } from "../core/session.js";
 import { empty, notice } from "../core/states.js";
 import { table } from "../core/table.js";
 import { action, badge, card, pageHeader, segmented, time } from "../core/widgets.js";
+import { detail } from "../workloads/tasks.js";
 
 const LIMIT = 500;
 /** Each request searches all machines. */
@@ -49,9 +50,8 @@ export function audit({ root, signal }) {
       { title: "From", class: "wide", cell: (row) => `${row.address} at ${row.machine}` },
       can("cluster") && { title: "Namespace", class: "wide", cell: (row) => row.namespace ?? "–" },
       { title: "Action", cell: (row) => row.action },
-      { title: "Target", cell: (row) => row.target },
+      { title: "Target", cell: (row) => [row.target, row.detail && detail(row.detail)] },
       { title: "Result", cell: (row) => [badge(row.result, TONES[row.result]), row.count > 1 && ` × ${row.count}`] },
-      { title: "Detail", class: "wide", cell: (row) => row.detail },
     ],
   });
   /** @type {() => Promise<Api.AuditLog>} */

@@ -1,14 +1,14 @@
-// The cluster page: warnings, totals, the picture, the last hour and the lock group.
+// The overview: the apps, warnings, totals, the picture, the last hour and the lock group.
 
 import { addressCard } from "../cluster/addresses.js";
-import { backupCard } from "../cluster/backup.js";
+import { appsCard } from "../cluster/apps.js";
 import { followCluster, isUnseen } from "../cluster/overview.js";
 import { isSilent } from "../cluster/paths.js";
 import { picture } from "../cluster/picture.js";
 import { forecastCard } from "../cluster/standing-forecast.js";
 import { usageCharts } from "../cluster/usage.js";
 import { api } from "../core/api.js";
-import { h, keep } from "../core/dom.js";
+import { h, keep, update } from "../core/dom.js";
 import { bytes, cores, count, listed, number, partOf, percent, sentence } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { live } from "../core/live.js";
@@ -23,36 +23,29 @@ const WARNINGS_MAX = 10;
 
 /** @type {import("../core/router.js").View} */
 export function cluster({ root, signal }) {
+  const actions =
+    can("deployer") && h("a", { class: "button primary", href: href("/deploy") }, icon("upload"), "Deploy");
+  const subtitle = h("span", null, "Live");
+  const notices = h("div", { class: "stack notices" });
+  const machines = h("div", { class: "stack" });
+  root.append(pageHeader("Overview", { subtitle, actions }), notices, appsCard(signal), machines);
+
   const draw = picture("Machines and tasks");
   /** @type {HTMLElement[] | undefined} */
   let details;
-  followCluster(root, signal, (data) => {
+  followCluster(machines, signal, (data) => {
+    // What is wrong with the machines explains the states of the apps, so it stands above them.
+    update(subtitle, `Live, as ${data.self?.name ?? "this peer"} sees it`);
+    update(notices, unseen(data), silent(data));
+
     details ??= [
       keep(forecastCard(signal)),
       keep(usageCharts(signal)),
       keep(lockGroup(signal)),
-      ...(can("cluster") ? [keep(addressCard(signal)), keep(backupCard(signal))] : []),
+      ...(can("cluster") ? [keep(addressCard(signal))] : []),
     ];
-    const actions = [
-      can("cluster") && h("a", { class: "button", href: href("/what-if") }, icon("whatif"), "What if"),
-      can("deployer") && h("a", { class: "button primary", href: href("/deploy") }, icon("upload"), "Deploy"),
-    ];
-    const isEmpty = !data.machines.some(({ tasks }) => tasks.length) && !Object.keys(data.pending).length;
-    return [
-      pageHeader("Cluster", { subtitle: `Live, as ${data.self?.name ?? "this peer"} sees it`, actions }),
-      h("div", { class: "stack notices" }, unseen(data), silent(data), warnings(data.warnings), isEmpty && firstStep()),
-      totals(data),
-      draw(data.machines),
-      details,
-    ];
+    return [h("div", { key: "warnings" }, warnings(data.warnings)), totals(data), draw(data.machines), details];
   });
-}
-
-function firstStep() {
-  const next = can("deployer")
-    ? "Deploy a Compose file, or try `rialto run IMAGE`."
-    : "Tasks appear here when a deployer starts them.";
-  return notice("info", "No tasks are running.", prose(next));
 }
 
 /** @param {Cluster} cluster */
@@ -108,7 +101,7 @@ function totals({ machines, pending }) {
     .slice(0, 3)
     .map(([namespace], index) => [
       index ? ", " : "See why in ",
-      link("/tasks", namespace, { namespace, state: "pending" }),
+      link("/tasks", namespace, { namespace, state: "pending", system: 1 }),
     ]);
   const unreachable = machines.filter((machine) => isUnseen(machine) || isSilent(machine)).length;
   return h(
@@ -147,7 +140,7 @@ function lockGroup(signal) {
       ["State", group.quorum ? badge("has a quorum", "ok") : badge("no quorum", "bad")],
       ["Leader", group.leader ?? "None"],
       ["Voters", group.voters.length > 0 && chips(group.voters)],
-      ["Learners", group.learners.length > 0 && chips(group.learners)],
+      ["Joining", group.learners.length > 0 && chips(group.learners)],
     ]),
   ];
   live(root, signal, load, render, { everyMs: 3000 });

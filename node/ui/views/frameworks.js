@@ -13,7 +13,7 @@ import { action, badge, card, chips, link, meter, pageHeader, stat, tabs, time }
 import { amounts } from "../workloads/amounts.js";
 import { explain, explanationCard } from "../workloads/explain.js";
 import { logCard } from "../workloads/logs.js";
-import { detail, machineLink } from "../workloads/tasks.js";
+import { detail, machineLink, plainReason } from "../workloads/tasks.js";
 import { usageCharts } from "../workloads/usage.js";
 
 const TABS = ["Overview", "Logs", "Resources"];
@@ -99,7 +99,7 @@ function taskList(name) {
         sort: (task) => task.id,
         cell: (task) => [
           link(path`/tasks/${task.task}`, task.id),
-          detail(task.reason ?? task.cause?.replaceAll("_", " ")),
+          detail(task.reason ? plainReason(task.reason) : task.cause?.replaceAll("_", " ")),
         ],
       },
       { title: "State", sort: (task) => task.state, cell: state },

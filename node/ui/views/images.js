@@ -6,6 +6,7 @@ import { h, update } from "../core/dom.js";
 import { bytes, count, listed } from "../core/format.js";
 import { live } from "../core/live.js";
 import { can, session } from "../core/session.js";
+import { ifKnown, sidePerRow } from "../core/side.js";
 import { empty } from "../core/states.js";
 import { table } from "../core/table.js";
 import { action, card, chips, facts, meter, pageHeader } from "../core/widgets.js";
@@ -67,11 +68,23 @@ function remove({ name }) {
   });
 }
 
+/** An image that no service names may still be needed, for example by a rollback. @param {Api.Dependents} found */
+function otherUses({ dependents, warnings }) {
+  const names = listed(dependents.map(({ name }) => name));
+  return [names || h("span", { class: "muted" }, "no current service"), warnings.map((text) => detail(text))];
+}
+
 /** @type {import("../core/router.js").View} */
 export function images({ root, signal }) {
+  /** @type {(name: string, signal: AbortSignal) => Promise<Api.Dependents>} */
+  const loadDependents = (name, signal) => api.get("/v1/dependents", { query: { kind: "image", name }, signal });
+  const dependents = sidePerRow(signal, loadDependents, () => view.redraw());
+  const users = (/** @type {Row} */ row) =>
+    row.services.length ? serviceLinks(row.services) : ifKnown(dependents(row.name, row.digest), otherUses);
   const actions = (/** @type {Row} */ row) => [
     action("Details", () => inspect(row), { small: true }),
-    can("deployer") && action("", () => remove(row), { small: true, icon: "trash", title: `Remove ${row.name}` }),
+    can("deployer") &&
+      action("", () => remove(row), { small: true, kind: "danger", icon: "trash", title: `Remove ${row.name}` }),
   ];
   const list = table({
     key: (/** @type {Row} */ row) => `${row.name} ${row.digest}`,
@@ -88,7 +101,7 @@ export function images({ root, signal }) {
       },
       { title: "Size", class: "number", sort: (row) => row.bytes, cell: (row) => bytes(row.bytes) },
       { title: "Machines", class: "wide", sort: (row) => row.machines.length, cell: (row) => listed(row.machines, 4) },
-      { title: "Used by", class: "wide", cell: (row) => serviceLinks(row.services) },
+      { title: "Used by", cell: users },
       { title: "", class: "actions", cell: actions },
     ],
   });
@@ -115,5 +128,5 @@ export function images({ root, signal }) {
     }),
     card(null, list(rows)),
   ];
-  live(root, signal, load, render, { everyMs: 2000 });
+  const view = live(root, signal, load, render, { everyMs: 2000 });
 }

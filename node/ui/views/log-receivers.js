@@ -70,7 +70,7 @@ function dropped({ counts }) {
 /** @type {import("../core/router.js").View} */
 export function logReceivers({ root, signal }) {
   const actions = (/** @type {Api.LogReceiverRow} */ row) =>
-    action("", () => remove(row), { small: true, icon: "trash", title: `Remove ${row.name}` });
+    action("", () => remove(row), { small: true, kind: "danger", icon: "trash", title: `Remove ${row.name}` });
   const list = table({
     key: (/** @type {Api.LogReceiverRow} */ row) => `${row.cluster} ${row.name}`,
     empty: empty("No log receivers", "A receiver gets the tasks' output by OTLP over HTTP."),

@@ -91,7 +91,7 @@ function tasks(id, signal) {
   /** @type {(rows: import("../cluster/overview.js").Task[]) => HTMLElement} */
   const rows = table({
     key: (task) => `${task.id} ${task.state}`,
-    empty: empty("No tasks of your namespaces run here", "A machine gets tasks when it wins their auctions."),
+    empty: empty("No tasks of your namespaces run here", "New tasks go to the machines that suit them best."),
     search: (task) => `${task.id} ${task.state}`,
     columns: [
       { title: "Task", sort: (task) => task.name, cell: (task) => h("a", { href: taskUrl(task) }, task.name) },

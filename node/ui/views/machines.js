@@ -22,7 +22,7 @@ function allocated(title, resource, format) {
   const share = (/** @type {Api.MachineRow} */ row) => 1 - row[`${resource}_free`] / row[resource] || 0;
   const cell = (/** @type {Api.MachineRow} */ row) =>
     meter(share(row), 1, `${percent(share(row))} of ${format(row[resource])}`);
-  return { title, cell, sort: share, class: "wide" };
+  return { title, cell, sort: share };
 }
 
 /** @type {import("../core/router.js").View} */

@@ -3,6 +3,7 @@
 import { api, path } from "../core/api.js";
 import { field, formDialog } from "../core/dialog.js";
 import { h } from "../core/dom.js";
+import { duration } from "../core/format.js";
 import { live } from "../core/live.js";
 import { can, session } from "../core/session.js";
 import { empty } from "../core/states.js";
@@ -80,6 +81,11 @@ function remove({ name, namespace }) {
   });
 }
 
+/** A heartbeat is stored as a webhook with an interval. @param {Api.NotifyRow} row */
+function kindOf({ kind, heartbeat_ms: interval }) {
+  return interval ? `heartbeat, every ${duration(interval)}` : kind;
+}
+
 /** @param {Api.NotifyRow} row */
 function lastAttempt({ attempted_at, error, waiting }) {
   if (!attempted_at) return "never";
@@ -98,7 +104,7 @@ export function notifications({ root, signal }) {
         sort: (row) => row.name,
         cell: (row) => [h("b", null, row.name), detail(row.namespace ?? "the whole cluster")],
       },
-      { title: "Destination", cell: (row) => [row.destination, detail(row.kind)] },
+      { title: "Destination", cell: (row) => [row.destination, detail(kindOf(row))] },
       { title: "Sender", class: "wide", cell: (row) => row.sender },
       { title: "Last attempt", cell: lastAttempt },
       {
@@ -106,7 +112,7 @@ export function notifications({ root, signal }) {
         class: "actions",
         cell: (row) => [
           action("Test", () => sendTest(row), { small: true }),
-          action("", () => remove(row), { small: true, icon: "trash", title: `Remove ${row.name}` }),
+          action("", () => remove(row), { small: true, kind: "danger", icon: "trash", title: `Remove ${row.name}` }),
         ],
       },
     ],

@@ -36,7 +36,7 @@ export function routes({ root, signal }) {
       figure("Requests", "/s", (traffic) => traffic.requests_per_second),
       figure("5xx", "%", ({ errors, requests }) => (requests ? (100 * errors) / requests : null)),
       figure("Median", " ms", (traffic) => traffic.p50_ms),
-      figure("99th percentile", " ms", (traffic) => traffic.p99_ms),
+      { ...figure("99th percentile", " ms", (traffic) => traffic.p99_ms), class: "number wide" },
     ],
   });
   /** @type {() => Promise<Api.RouteList>} */

@@ -42,7 +42,7 @@ function remove(name) {
 export function secrets({ root, signal }) {
   const actions = (/** @type {Api.SecretRow} */ { name }) => [
     action("Replace", () => set(name), { small: true }),
-    action("", () => remove(name), { small: true, icon: "trash", title: `Remove ${name}` }),
+    action("", () => remove(name), { small: true, kind: "danger", icon: "trash", title: `Remove ${name}` }),
   ];
   const list = table({
     key: (/** @type {Api.SecretRow} */ row) => row.name,

@@ -88,7 +88,7 @@ function removal(what, route, effect) {
   const submit = async () => `Removed ${what} and revoked ${count((await api.delete(route)).revoked, "token")}`;
   const body = h("p", null, effect);
   const confirm = () => formDialog({ title: `Remove ${what}?`, body, confirm: "Remove", danger: true, submit });
-  return action("", confirm, { small: true, icon: "trash", title: `Remove ${what}` });
+  return action("", confirm, { small: true, kind: "danger", icon: "trash", title: `Remove ${what}` });
 }
 
 /** @type {import("../core/router.js").View} */

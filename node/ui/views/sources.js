@@ -122,7 +122,7 @@ export function sources({ root, signal }) {
         action("Sync", () => sync(name), { small: true }),
         action(row.spec.paused ? "Resume" : "Pause", () => togglePause(row.spec), { small: true }),
         action("Change", () => edit(row.spec), { small: true }),
-        action("", () => remove(name), { small: true, icon: "trash", title: `Remove ${name}` }),
+        action("", () => remove(name), { small: true, kind: "danger", icon: "trash", title: `Remove ${name}` }),
       ],
     ];
   };

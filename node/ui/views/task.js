@@ -16,7 +16,7 @@ import { explain, explanationCard } from "../workloads/explain.js";
 import { logCard } from "../workloads/logs.js";
 import { portForwardDialog } from "../workloads/port-forward.js";
 import { setupCards } from "../workloads/setup.js";
-import { current, isLive, machineLink, portChips, stateOf, taskBadge } from "../workloads/tasks.js";
+import { current, isLive, machineLink, plainReason, portChips, stateOf, taskBadge } from "../workloads/tasks.js";
 import { usageCharts } from "../workloads/usage.js";
 
 /** @param {Api.TaskRow} row */
@@ -73,7 +73,7 @@ export function task({ root, params, query, signal }) {
       { title: "Machine", cell: (row) => machineLink(row.machine) },
       { title: "Started", class: "wide", cell: (row) => time(row.started_at) },
       { title: "Ran for", cell: runTime },
-      { title: "Reason", class: "wide", cell: (row) => row.reason },
+      { title: "Reason", class: "wide", cell: (row) => row.reason && plainReason(row.reason) },
     ],
   });
   const bottom = card("Attempts", attempts([]));
@@ -111,7 +111,7 @@ export function task({ root, params, query, signal }) {
     const reasons = explanationCard(explanation);
     return [
       pageHeader(name, { parent, status: taskBadge(row), actions }),
-      row.reason && !reasons && notice(stateOf(row)[1] === "bad" ? "bad" : "warn", sentence(row.reason)),
+      row.reason && !reasons && notice(stateOf(row)[1] === "bad" ? "bad" : "warn", sentence(plainReason(row.reason))),
       reasons,
       !["pending", "sleeping"].includes(row.state) && summary(row),
       setup(`${row.claim} ${row.outdated}`, (own) => setupCards(row, own)),

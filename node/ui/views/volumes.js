@@ -73,7 +73,8 @@ export function volumes({ root, signal }) {
           snapshotsButton(row),
           can("deployer") && row.backup && backupLink(row),
           action("Measure", () => inspect(row), { small: true }),
-          can("deployer") && action("", () => remove(row), { small: true, icon: "trash", title: `Remove ${row.name}` }),
+          can("deployer") &&
+            action("", () => remove(row), { small: true, kind: "danger", icon: "trash", title: `Remove ${row.name}` }),
         ];
   const list = table({
     key: (/** @type {Api.VolumeDetails} */ row) => `${row.name} ${row.id}`,
@@ -88,17 +89,15 @@ export function volumes({ root, signal }) {
       },
       {
         title: "Machine",
-        class: "wide",
         sort: (row) => row.machine,
         cell: (row) => (row.mirror ? copyList(row.mirror) : machineLink(row.machine)),
       },
       { title: "Snapshots", class: "wide", cell: snapshotState },
-      { title: "Backup", class: "wide", cell: (row) => backupState(row.backup) },
+      { title: "Backup", cell: (row) => backupState(row.backup) },
       { title: "Used by", class: "wide", cell: (row) => serviceLinks(row.services) },
       { title: "", class: "actions", cell: actions },
     ],
   });
-  root.classList.add("volumes");
   const moveList = moveTable();
   /** @type {() => Promise<[Api.Volumes, Api.VolumeMoveRow[]]>} */
   const load = () => Promise.all([api.get("/v1/volumes", { signal }), loadMoves(session.namespace, signal)]);

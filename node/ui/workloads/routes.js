@@ -12,7 +12,7 @@ export function routeKey({ app, service, host, path }) {
 }
 
 /** A link, unless the route is refused or has no single name. @param {Api.RouteRow} row */
-function address({ url, host, state }) {
+export function routeAddress({ url, host, state }) {
   const canOpen = url.startsWith("https://") && !host.startsWith("*") && state !== "refused";
   return canOpen ? h("a", { href: url, target: "_blank", rel: "noreferrer" }, url) : url || host;
 }
@@ -37,8 +37,8 @@ function certificate({ certificate }) {
 
 /** @type {Array<import("../core/table.js").Column<Api.RouteRow>>} */
 export const routeColumns = [
-  { title: "URL", sort: (row) => row.url, cell: address },
+  { title: "URL", sort: (row) => row.url, cell: routeAddress, class: "addresses" },
   { title: "Service", class: "wide", cell: (row) => serviceLinks([`${row.app}/${row.service}`]) },
   { title: "State", sort: (row) => row.state, cell: state },
-  { title: "Certificate", class: "wide", cell: certificate },
+  { title: "Certificate", cell: certificate },
 ];

@@ -101,7 +101,7 @@ async function showSnapshots({ id: volume, name, state }) {
         cell: (row) =>
           can("deployer") && [
             action("Restore", () => restore(row, volume), { small: true }),
-            action("", () => remove(row), { small: true, icon: "trash", title: `Delete ${row.id}` }),
+            action("", () => remove(row), { small: true, kind: "danger", icon: "trash", title: `Delete ${row.id}` }),
           ],
       },
     ],

@@ -86,6 +86,11 @@ export function stateOf(row) {
   }
 }
 
+/** Peers compare some reasons, so those keep a wording that is not meant for users. @param {string} text */
+export function plainReason(text) {
+  return text.replace("no longer wanted", "its service was stopped, scaled down or removed");
+}
+
 /** @param {Api.TaskRow} row */
 export function taskBadge(row) {
   return badge(...stateOf(row));
@@ -197,7 +202,7 @@ export function taskTable(empty) {
       {
         title: "Task",
         sort: (row) => row.task,
-        cell: (row) => [link(path`/tasks/${row.task}`, row.task), row.reason && detail(row.reason)],
+        cell: (row) => [link(path`/tasks/${row.task}`, row.task), row.reason && detail(plainReason(row.reason))],
       },
       {
         title: "State",
