@@ -104,7 +104,7 @@ test("a viewer sees only their namespace and cannot change a machine", async (t)
 
   await page.getByRole("link", { name: "Machines", exact: true }).click();
   await page.getByRole("link", { name: "m2" }).waitFor();
-  assert.equal(await page.getByRole("button", { name: /Drain|Invite|Labels/ }).count(), 0);
+  assert.equal(await page.getByRole("button", { name: /Actions|Drain|Invite|Labels/ }).count(), 0);
   for (const route of ["machines/m1/drain", "foresee", "invitations"]) {
     const response = await fetch(`${lab.machines.m1.url}/v1/${route}`, {
       method: "POST",

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 
-import { HOSTILE, lab, open, rialto, test, tokenFor, until } from "./harness.js";
+import { HOSTILE, choose, goTo, lab, open, rialto, test, tokenFor, until } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -199,6 +199,8 @@ test("a viewer opens every view at phone width, without a control or an error", 
     }, `/ui${path}`);
     await page.getByRole("main").getByText(text).filter({ visible: true }).first().waitFor();
     assert.deepEqual(await page.getByRole("button", { name: controls }).allTextContents(), [], path);
+    const inMenus = page.getByRole("menuitem", { name: controls, includeHidden: true });
+    assert.deepEqual(await inMenus.allTextContents(), [], path);
     assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${path} is too wide`);
     assert.equal(await page.locator("#hostile").count(), 0, path);
   }
@@ -216,8 +218,8 @@ test("a viewer opens every view at phone width, without a control or an error", 
 
 test("an administrator scales, sets a quota, issues a token and removes things", async (t) => {
   const { page } = await open(t, { path: `/apps/shop?namespace=${NAMESPACE}` });
-  const section = (/** @type {string} */ name) => page.getByLabel("Main").getByRole("link", { name }).click();
-  await page.getByRole("row", { name: /^web/ }).getByRole("button", { name: "Scale" }).click();
+  const section = (/** @type {string} */ name) => goTo(page, name);
+  await choose(page.getByRole("row", { name: /^web/ }), "Scale");
   await page.getByLabel("Replicas").fill("3");
   await page.keyboard.press("Enter");
   await page.getByText("4 of 4 tasks ready").waitFor();
@@ -255,7 +257,7 @@ test("an administrator scales, sets a quota, issues a token and removes things",
   await confirm(page, "Remove");
   await page.getByText("This namespace has no apps").waitFor();
   await section("Secrets");
-  await press(page, "Remove shop/password");
+  await choose(page.getByRole("row", { name: /shop\/password/ }), "Remove shop/password");
   await page
     .getByRole("dialog")
     .getByRole("button", { name: /^Remove/ })

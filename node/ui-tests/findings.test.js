@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
 
-import { TIMEOUT_MS, cheapenKeys, deploy, lab, open, rialto, test } from "./harness.js";
+import { TIMEOUT_MS, cheapenKeys, deploy, goTo, lab, open, rialto, test } from "./harness.js";
 
 const exec = (/** @type {string} */ script) => rialto(["exec", "diary.db.1", "--", "sh", "-c", script]);
 
@@ -24,6 +24,10 @@ secrets: {key: {file: diary.env}}`);
   await page.getByRole("button", { name: "Back up" }).click();
   await page.getByRole("dialog", { name: "Backed up diary" }).getByRole("button", { name: "Close" }).click();
   await cheapenKeys("word");
+
+  await goTo(page, "Overview");
+  const row = page.getByRole("region", { name: "Apps" }).getByRole("row", { name: /^diary/ });
+  await row.locator("[data-label='Last backup'] time").waitFor();
 });
 
 test("the menu and the names of volumes fit a laptop's screen", async (t) => {
@@ -51,4 +55,20 @@ test("an app's page drills and restores the app", async (t) => {
   await page.getByRole("dialog", { name: "Restored diary" }).getByText("rialto app restore").waitFor();
   await rialto(["wait", "diary"]);
   assert.equal(await exec("cat /srv/page"), "first\n");
+
+  await page.keyboard.press("Escape");
+  await goTo(page, "Backups");
+  await page
+    .getByRole("region", { name: "Apps" })
+    .getByRole("row", { name: /^diary.*passed/ })
+    .waitFor();
+
+  // The backups, the drill and the restore have left tasks behind.
+  await goTo(page, "Tasks");
+  await page.getByRole("button", { name: /^All/ }).click();
+  await page.getByRole("link", { name: "diary.db.1" }).waitFor();
+  const system = page.getByRole("link", { name: /^(backup|drill)-/ });
+  assert.equal(await system.count(), 0);
+  await page.getByLabel("Builds and system tasks").check();
+  await system.first().waitFor();
 });

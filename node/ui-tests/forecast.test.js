@@ -2,16 +2,16 @@
 
 import assert from "node:assert/strict";
 
-import { HOSTILE, open, rialto, test } from "./harness.js";
+import { HOSTILE, choose, open, rialto, test } from "./harness.js";
 
-test("the cluster page shows the standing forecast, and an administrator switches it", async (t) => {
+test("the overview shows the standing forecast, and an administrator switches it", async (t) => {
   const { page } = await open(t);
   const card = page.getByRole("region", { name: "Forecast" });
-  await card.getByRole("button", { name: "Switch off" }).click();
+  await choose(card, "Switch off");
   await card.getByText("Switched off").waitFor();
   assert.match(await rialto(["forecast"]), /switched off/);
   await card.getByRole("button", { name: "Switch on" }).click();
-  await card.getByRole("button", { name: "Switch off" }).waitFor();
+  await card.getByRole("button", { name: "Switch on" }).waitFor({ state: "detached" });
 
   // The other tests keep changing the cluster, so this answer replaces the peer's.
   const summary = "the loss of one machine can cause an outage";

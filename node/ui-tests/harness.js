@@ -8,6 +8,7 @@ import { connect } from "node:net";
 import { test as unlimitedTest } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { routes } from "../ui/routes.js";
 import { launch } from "./browser.js";
 
 /** @typedef {"m1" | "m2" | "m3"} MachineName */
@@ -137,6 +138,30 @@ export async function newPage(t) {
     assert.deepEqual(problems, []);
   });
   return page;
+}
+
+/**
+ * Chooses an action from the menu of a table's row or of a card.
+ * @param {import("playwright-core").Locator} scope @param {string | RegExp} name
+ */
+export async function choose(scope, name) {
+  await scope.getByRole("button", { name: "Actions", exact: true }).click();
+  await scope.getByRole("menuitem", { name, exact: true }).click();
+}
+
+/**
+ * Opens a page through the entry of the menu that it is under, and its tab.
+ * @param {import("playwright-core").Page} page @param {string} title
+ */
+export async function goTo(page, title) {
+  const { section, path } = routes.find((route) => route.title === title && route.section) ?? {};
+  assert.ok(section, `the menu has no page ${title}`);
+  /** @type {(navigation: string, name: string) => Promise<void>} */
+  const follow = (navigation, name) =>
+    page.getByRole("navigation", { name: navigation }).getByRole("link", { name, exact: true }).click();
+
+  await follow("Main", section);
+  if (new URL(page.url()).pathname !== `/ui${path}`) await follow("Pages", title);
 }
 
 /**

@@ -44,7 +44,7 @@ test("an administrator labels and drains a machine, and invites another", async 
   await page.setViewportSize({ width: 375, height: 700 });
   assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 375);
   await page.getByRole("button", { name: "Menu" }).click();
-  await page.getByRole("link", { name: "Cluster" }).click();
+  await page.getByRole("link", { name: "Overview" }).click();
   await page.locator("[data-machine=m3]").waitFor();
   assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 375);
 });

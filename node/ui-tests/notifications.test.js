@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 
-import { lab, open, rialto, test, until } from "./harness.js";
+import { choose, lab, open, rialto, test, until } from "./harness.js";
 
 test("an administrator adds a target, sees why its test fails, and removes it", async (t) => {
   const { page } = await open(t, { path: "/notifications" });
@@ -15,14 +15,14 @@ test("an administrator adds a target, sees why its test fails, and removes it", 
 
   const row = page.getByRole("row").filter({ hasText: "pager" });
   await row.getByText("the whole cluster").waitFor();
-  await row.getByRole("button", { name: "Test" }).click();
+  await choose(row, "Test");
   await page
     .getByText(/responded with status 40/)
     .first()
     .waitFor();
   assert.doesNotMatch(await page.locator("body").innerText(), /hidden-path/);
 
-  await row.getByRole("button", { name: "Remove pager" }).click();
+  await choose(row, "Remove pager");
   await page.getByRole("dialog").getByRole("button", { name: "Remove" }).click();
   await until(async () => !(await rialto(["notify", "ls"])).includes("pager"));
 });

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 
-import { HOSTILE, deploy, lab, open, rialto, test, tokenFor, until } from "./harness.js";
+import { HOSTILE, choose, deploy, goTo, lab, open, rialto, test, tokenFor, until } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 /** @typedef {import("./harness.js").MachineName} MachineName */
@@ -188,16 +188,20 @@ test("a terminal in a task on another machine takes input, resizes, and ends wit
 test("a deployer stops and starts a service and the app", async (t) => {
   const { page } = await open(t, { role: "deployer", namespace: NAMESPACE, path: "/apps/depot" });
   const [header, aide] = [page.locator(".page-header"), page.getByRole("row", { name: /^aide/ })];
-  await press(aide, "Stop");
+  await choose(aide, "Stop");
   await press(page.getByRole("dialog"), "Stop");
   await page.getByText("1 of 1 task ready").waitFor();
 
-  await page.getByLabel("Main").getByRole("link", { name: "Tasks" }).click();
+  await goTo(page, "Tasks");
+  await page.getByRole("row", { name: /depot.store.1/ }).waitFor();
+  assert.equal(await page.getByRole("row", { name: /stopped/ }).count(), 0);
+  await page.getByRole("button", { name: /^All/ }).click();
   await page.getByRole("row", { name: /depot.aide.1.*stopped/ }).waitFor();
   assert.match(await page.locator("tbody tr").first().innerText(), /^depot.store.1\s+running/);
-  await page.goBack();
+  await page.getByRole("link", { name: "depot.store.1" }).click();
+  await page.getByRole("link", { name: "depot", exact: true }).click();
 
-  await press(aide, "Start");
+  await choose(aide, "Start");
   await page.getByText("4 of 4 tasks ready").waitFor();
   await press(header, "Stop");
   await press(page.getByRole("dialog"), "Stop");
@@ -216,9 +220,10 @@ services:
 
   const { page } = await open(t, { role: "deployer", namespace: NAMESPACE, path: "/apps/kinds" });
   /** @type {(service: RegExp, name: string) => import("playwright-core").Locator} */
-  const offer = (service, name) => page.getByRole("row", { name: service }).getByRole("button", { name, exact: true });
-  await offer(/^server/, "Restart").waitFor();
-  await offer(/^batch/, "Run now").waitFor();
+  const offer = (service, name) =>
+    page.getByRole("row", { name: service }).getByRole("menuitem", { name, exact: true, includeHidden: true });
+  await offer(/^server/, "Restart").waitFor({ state: "attached" });
+  await offer(/^batch/, "Run now").waitFor({ state: "attached" });
   assert.equal(await offer(/^server/, "Run now").count(), 0);
   assert.equal(await offer(/^batch/, "Restart").count(), 0);
 });
@@ -228,17 +233,17 @@ test("a deployer takes a snapshot, restores it into a new volume and deletes it"
   await until(() => inTask("true").then(() => true));
   const { page } = await open(t, { path: `/volumes?namespace=${NAMESPACE}` });
   const row = page.getByRole("row", { name: /depot\/data/ });
-  await press(row, "Snapshots");
+  await choose(row, "Snapshots");
   const dialog = page.getByRole("dialog", { name: "Snapshots of depot/data" });
   await press(dialog, "Take a snapshot");
-  await press(dialog, "Restore");
+  await choose(dialog, "Restore");
   const restore = page.getByRole("dialog", { name: /^Restore the snapshot/ });
   await restore.getByLabel("Into the volume").fill("copy");
   await press(restore, "Restore");
   await restore.waitFor({ state: "detached" });
   await until(async () => /^copy /m.test(await cli("volume", "ls")));
   await page.getByText("1 snapshot").waitFor();
-  await dialog.getByRole("button", { name: /^Delete snap-/ }).click();
+  await choose(dialog, /^Delete snap-/);
   await press(page.getByRole("dialog", { name: /^Delete the snapshot/ }), "Delete");
   await dialog.getByText("No snapshots").waitFor();
   await page.getByText("1 snapshot").waitFor({ state: "detached" });
@@ -254,7 +259,7 @@ test("an administrator moves a volume from its page and from the drain dialog", 
     await dialog.getByRole("combobox").selectOption({ label: machine });
     await press(dialog, "Move");
   };
-  await press(page, "Move");
+  await choose(page.getByRole("row", { name: /depot\/data/ }), "Move");
   await moveTo(second);
   await page.getByRole("region", { name: "Moves" }).getByText("done").waitFor();
   await placement(second);
@@ -281,7 +286,7 @@ services:
 volumes: {data: }`;
   await deploy(slow, ["--namespace", NAMESPACE]);
   await page.goto(`${lab.machines.m1.url}/ui/volumes?namespace=${NAMESPACE}`);
-  await press(page.getByRole("row", { name: /slow\/data/ }), "Move");
+  await choose(page.getByRole("row", { name: /slow\/data/ }), "Move");
   await press(page.getByRole("dialog"), "Move");
   const move = page.getByRole("region", { name: "Moves" }).getByRole("row", { name: /slow\/data/ });
   await press(move, "Cancel move");

@@ -7,7 +7,7 @@ import { mkdtempSync, readFileSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { after, before, describe } from "node:test";
 
-import { fault, lab, newPage, open, rialto, test, until } from "./harness.js";
+import { choose, fault, lab, newPage, open, rialto, test, until } from "./harness.js";
 import { CLIENT_SECRET, startProvider } from "./identity-provider.js";
 
 /** @typedef {import("playwright-core").Page} Page */
@@ -189,7 +189,10 @@ describe("single sign-on", () => {
     const { page } = await open(t, { path: "/sign-on" });
     const confirm = (/** @type {string} */ name) =>
       page.getByRole("dialog").getByRole("button", { name, exact: true }).click();
-    await page.getByRole("button", { name: "Remove provider jobs" }).click();
+    await choose(
+      page.getByRole("region", { name: "Providers" }).getByRole("row", { name: /^jobs/ }),
+      "Remove provider jobs",
+    );
     await confirm("Remove");
     await page.getByText("Removed provider jobs").waitFor();
     await page.getByRole("button", { name: "New provider" }).click();
@@ -199,7 +202,7 @@ describe("single sign-on", () => {
     await page.getByLabel("Client ID or audience").fill("jobs");
     await page.getByLabel("Private authority").fill(readFileSync(provider.root, "utf8"));
     await confirm("Add");
-    await page.getByRole("row").filter({ hasText: "forge" }).getByRole("button", { name: "Add rule" }).click();
+    await choose(page.getByRole("row").filter({ hasText: "forge" }), "Add rule");
     await page.getByLabel("Claims").fill("repository=acme/shop");
     await confirm("Add");
     const rule = page.getByRole("row").filter({ hasText: "repository=acme/shop" });

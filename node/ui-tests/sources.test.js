@@ -5,7 +5,7 @@ import { execFileSync, spawn } from "node:child_process";
 import { copyFileSync, mkdirSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 
-import { HOSTILE, lab, open, rialto, test, until } from "./harness.js";
+import { HOSTILE, choose, lab, open, rialto, test, until } from "./harness.js";
 
 const COMPOSE = `services: {web: {build: ., command: [/busybox, sleep, "600"], stop_grace_period: 0s}}`;
 
@@ -45,14 +45,14 @@ test("a deployer adds a source and undoes its drift", async (t) => {
 
   await rialto(["scale", "followed.web=2"]);
   await row.getByText("root: scale web to 2").waitFor();
-  await row.getByRole("button", { name: "Sync" }).click();
+  await choose(row, "Sync");
   await form.getByRole("button", { name: "Sync" }).click();
   await row.getByText("synced").waitFor();
 
-  await row.getByRole("button", { name: "Pause" }).click();
+  await choose(row, "Pause");
   await row.getByText("paused").waitFor();
 
-  await row.getByRole("button", { name: "Remove followed" }).click();
+  await choose(row, "Remove followed");
   await form.getByRole("button", { name: "Remove" }).click();
   await page.getByText("No sources").waitFor();
   await rialto(["rm", "--yes", "followed"]);
