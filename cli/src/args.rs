@@ -67,7 +67,7 @@ pub use batch::RunBatch;
 pub use changes::{History, Rm, Rollback, Scale, Stop};
 pub use check::Check;
 pub use containers::{Attach, Cp, Exec, Port, Stats};
-pub use contexts::{ConnectOptions, Context};
+pub use contexts::{ConnectOptions, Context, NewContext, SshRelay};
 pub use forwarding::{LogReceiver, PortForward};
 pub use frameworks::Framework;
 pub use health::{Doctor, Events, Status, Version};
@@ -122,7 +122,7 @@ pub struct Root<C: Subcommand> {
 /// The options that select the peer to connect to.
 #[derive(Debug, Group)]
 pub struct EndpointArgs {
-    /// Connect to the peer at `http://HOST:PORT` or `https://HOST:PORT`; requires `RIALTO_API_TOKEN`.
+    /// Connect to the peer at `ssh://[USER@]HOST`, or with `RIALTO_API_TOKEN` at `http[s]://HOST:PORT`.
     #[arg(long, global = true, display_order = 100, value_name = "URL", conflicts_with = "socket")]
     pub api: Option<String>,
     /// Connect to the peer at this Unix socket [default: the local peer].
@@ -240,6 +240,8 @@ pub enum CliCommand {
     Completion(Completion),
     #[command(hide = true)]
     Man(Man),
+    #[command(hide = true)]
+    SshRelay(SshRelay),
 }
 
 impl CliCommand {

@@ -1,14 +1,17 @@
 //! Exit codes and error reporting.
 
 use std::io;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use rialto_client::Error;
+use rialto_client::ssh::SCHEME;
+use rialto_client::{Error, Tried};
 use rialto_protocol::api::{ErrorBody, ErrorCode, FAILED_DEPENDENCY};
 use rialto_recovery::secrets::PLACE_FORCE;
 use serde_json::Value;
 
 use crate::output::report;
+use crate::peer;
 
 /// The exit codes of `rialto`. Scripts depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,18 +139,7 @@ impl From<Error> for Failure {
         };
         match error {
             Error::NoPeer(tried) => {
-                let forbidden = tried.iter().any(|tried| tried.forbidden);
-                let hint = if forbidden {
-                    "no permission to open the peer's socket; run as root, or join the socket's group, usually with \
-                     `usermod -aG rialto USER`, and log in again"
-                } else if tried.iter().any(|tried| tried.endpoint.starts_with("https://")) {
-                    "check that the peers run with --api-tls; if their addresses or root have changed, get a new \
-                     connect string, or pass the root with --api-ca"
-                } else {
-                    "start a local peer with `rialtod`, or select another with --api URL (RIALTO_API) or \
-                         --socket PATH"
-                };
-                let hint = crate::service::waiting_reason(&tried).unwrap_or_else(|| hint.into());
+                let hint = crate::service::waiting_reason(&tried).unwrap_or_else(|| no_peer_hint(&tried).into());
                 Failure::new(exit, Error::NoPeer(tried).to_string()).hint(hint)
             }
             Error::Refused(body) => {
@@ -161,6 +153,27 @@ impl From<Error> for Failure {
             }
             other => Failure::new(exit, other.to_string()),
         }
+    }
+}
+
+fn no_peer_hint(tried: &[Tried]) -> &'static str {
+    let has_scheme = |scheme: &str| tried.iter().any(|tried| tried.endpoint.starts_with(scheme));
+    let is_default = tried.iter().map(|tried| PathBuf::from(&tried.endpoint)).eq(peer::local());
+
+    if has_scheme(SCHEME) {
+        "check that `ssh` logs in to a machine of the cluster, and that `rialto status` works there; if the machines \
+         or the cluster have changed, use `rialto context create --replace`"
+    } else if tried.iter().any(|tried| tried.forbidden) {
+        "no permission to open the peer's socket; run as root, or join the socket's group, usually with \
+         `usermod -aG rialto USER`, and log in again"
+    } else if has_scheme("https://") {
+        "check that the peers run with --api-tls; if their addresses or root have changed, get a new connect string, \
+         or pass the root with --api-ca"
+    } else if is_default && !peer::is_cluster_machine() {
+        "no cluster is selected; create one with `rialto machine add root@HOST`, connect to one with \
+         `rialto context create NAME ssh://root@HOST`, or choose one from `rialto context ls`"
+    } else {
+        "start a local peer with `rialtod`, or select another with --api URL (RIALTO_API) or --socket PATH"
     }
 }
 

@@ -3,7 +3,7 @@
 //! `rialto`, the command-line client of a Rialto cluster.
 //!
 //! `args` defines the grammar and the help, `commands` implements each command, and `peer` selects the peer to connect
-//! to, which may be one of the stored `contexts`.
+//! to, which may be one of the stored `contexts`. `ssh_context` connects over SSH.
 //! `namespace` selects the namespace, `exit` maps errors to exit codes, and `name` parses task names.
 //! `listing` lists the objects of one namespace or of all. The other modules handle terminal input and output.
 
@@ -21,6 +21,7 @@ mod output;
 mod peer;
 mod prompt;
 mod service;
+mod ssh_context;
 mod table;
 mod terminal;
 mod whole_lines;

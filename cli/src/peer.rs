@@ -4,14 +4,18 @@ use std::env;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use rialto_client::ssh::SCHEME;
 use rialto_client::{Client, Endpoint, Trust};
 
 use crate::args::EndpointArgs;
-use crate::contexts::{Contexts, DEFAULT};
+use crate::contexts::{Contexts, DEFAULT, uses_ssh};
 use crate::exit::{Exit, Failure};
 use crate::output::report;
+use crate::ssh_context;
 
 const ROOT_SOCKET: &str = "/run/rialto/rialto.sock";
+/// What the peer of a machine leaves there, even while it is stopped.
+const PEER_TRACES: [&str; 3] = ["/run/rialto", "/var/lib/rialto", "/etc/rialto/membership"];
 
 /// Returns an environment variable. An empty one counts as unset.
 pub fn variable(name: &str) -> Option<OsString> {
@@ -33,7 +37,7 @@ pub async fn client(endpoint: &EndpointArgs) -> Result<Client, Failure> {
     let endpoints = if let Some(socket) = &endpoint.socket {
         vec![Endpoint::Socket(socket.clone())]
     } else if let Some(api) = endpoint.api.clone().map(OsString::from).or_else(|| variable("RIALTO_API")) {
-        return named(&api.to_string_lossy(), endpoint, token);
+        return named(&api.to_string_lossy(), endpoint, token).await;
     } else if let Some(socket) = variable("RIALTO_SOCKET") {
         vec![Endpoint::Socket(socket.into())]
     } else {
@@ -57,8 +61,17 @@ pub fn selected_context(endpoint: &EndpointArgs) -> Result<Option<String>, Failu
 }
 
 /// Connects through a context, and stores the root and the addresses that the cluster reports.
-async fn of_context(name: &str, token: Option<String>) -> Result<Client, Failure> {
-    let stored = Contexts::load()?.get(name)?.clone();
+pub async fn of_context(name: &str, token: Option<String>) -> Result<Client, Failure> {
+    let all = Contexts::load()?;
+    if let Some(context) = all.ssh(name) {
+        return Ok(ssh_context::client(name, context, token).await);
+    }
+    let stored = all.get(name)?.clone();
+    if uses_ssh(&stored) {
+        let failure = Failure::new(Exit::Failed, format!("context {name} is missing from ssh-contexts.json"));
+        return Err(failure.hint("add it again with `rialto context create --replace`"));
+    }
+
     let mut context = stored.clone();
     context.token = token.unwrap_or(context.token);
     let client = context.connect().await.map_err(|error| {
@@ -81,11 +94,15 @@ async fn of_context(name: &str, token: Option<String>) -> Result<Client, Failure
     Ok(client)
 }
 
-fn named(api: &str, endpoint: &EndpointArgs, token: Option<String>) -> Result<Client, Failure> {
+async fn named(api: &str, endpoint: &EndpointArgs, token: Option<String>) -> Result<Client, Failure> {
     let addresses: Vec<&str> = api.split(',').map(str::trim).filter(|address| !address.is_empty()).collect();
     if addresses.is_empty() {
         return Err(Failure::usage("the peer address is empty").hint("expected http://HOST:PORT"));
     }
+    if addresses.iter().any(|address| address.starts_with(SCHEME)) {
+        return Ok(ssh_context::connect(ssh_context::parse(addresses)?, None, token).await.client);
+    }
+
     // If one address has TLS, all must: a failover would otherwise send the token in the clear.
     let is_secure = addresses.iter().any(|address| address.starts_with("https://"));
     let parse = |address: &str| if is_secure { Endpoint::parse_https(address) } else { address.parse() };
@@ -114,11 +131,28 @@ pub fn read_certificates(path: &Path) -> Result<String, Failure> {
     Ok(pem)
 }
 
+/// Whether a peer has run on this computer. It need not be running.
+pub fn is_cluster_machine() -> bool {
+    let own_data = data_home().map(|dir| dir.join("rialto/identity.key"));
+    let traces = PEER_TRACES.iter().map(PathBuf::from);
+    traces.chain(own_data).chain(local()).any(|path| path.exists())
+}
+
+/// Returns the sockets for `rialto ssh-relay`. A context of the remote user must not redirect it.
+pub fn relayed_sockets(endpoint: &EndpointArgs) -> Vec<PathBuf> {
+    let named = endpoint.socket.clone().or_else(|| variable("RIALTO_SOCKET").map(PathBuf::from));
+    named.map_or_else(local, |socket| vec![socket])
+}
+
+fn data_home() -> Option<PathBuf> {
+    let home = || variable("HOME").map(|home| PathBuf::from(home).join(".local/share"));
+    variable("XDG_DATA_HOME").map(PathBuf::from).or_else(home)
+}
+
 /// Returns the local sockets: the user's own peer, except for root, and then the system peer. Without a runtime
 /// directory, a peer's socket is in its data directory.
 pub fn local() -> Vec<PathBuf> {
-    let home = variable("HOME").map(|home| PathBuf::from(home).join(".local/share"));
-    let dir = variable("XDG_RUNTIME_DIR").or_else(|| variable("XDG_DATA_HOME")).map(PathBuf::from).or(home);
+    let dir = variable("XDG_RUNTIME_DIR").map(PathBuf::from).or_else(data_home);
     let own = dir.filter(|dir| dir.is_absolute()).map(|dir| dir.join("rialto/rialto.sock"));
     let own = own.filter(|_| !nix::unistd::geteuid().is_root());
     own.into_iter().chain([ROOT_SOCKET.into()]).collect()

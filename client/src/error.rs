@@ -9,7 +9,7 @@ use rialto_protocol::api::{ErrorBody, ErrorCode};
 pub struct Tried {
     pub endpoint: String,
     pub why: String,
-    /// Whether the connection failed for lack of permission.
+    /// Whether the connection failed for lack of permission. Over SSH, any cause that only the user can remove counts.
     pub forbidden: bool,
 }
 

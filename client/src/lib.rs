@@ -42,6 +42,8 @@ mod repeat;
 mod session;
 mod sign_on;
 mod sources;
+#[doc(hidden)]
+pub mod ssh;
 mod tls;
 mod tokens;
 mod transport;

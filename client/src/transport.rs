@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -23,14 +24,15 @@ use tokio::time::{sleep, timeout};
 
 use crate::idle::IdleConnections;
 use crate::namespace::Selected;
+use crate::ssh::Links;
 use crate::{Endpoint, Error, Lines, Tried, Trust};
 
 /// A peer that takes longer to accept a connection is considered unreachable.
-const CONNECT_MAX: Duration = Duration::from_secs(3);
+pub(crate) const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// The limit on a connection and its handshake over a slow link.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// The response timeout of calls that do not long-poll.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a call that a peer has deferred is repeated, and the pause before each attempt.
 const RETRIES_MAX: usize = 30;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,6 +91,8 @@ pub struct Client {
     token: Option<Arc<str>>,
     /// Set if TCP endpoints use TLS.
     trust: Option<Trust>,
+    /// Set if the endpoints are reached over SSH.
+    ssh: Option<Arc<Links>>,
     /// The index of the endpoint to try first.
     first: Arc<AtomicUsize>,
     idle: Arc<IdleConnections>,
@@ -104,6 +108,7 @@ impl Client {
             namespace: None,
             token: token.map(Into::into),
             trust: None,
+            ssh: None,
             first: Arc::default(),
             idle: Arc::default(),
             minority: Arc::default(),
@@ -115,9 +120,15 @@ impl Client {
         Self { trust: Some(trust), ..Self::new(endpoints, token) }
     }
 
+    /// Like [`Client::new`], but reaches the endpoints through `links`, and begins with the one at the index `first`.
+    pub(crate) fn over_ssh(endpoints: Vec<Endpoint>, links: Arc<Links>, first: usize, token: Option<String>) -> Self {
+        Self { ssh: Some(links), first: Arc::new(first.into()), ..Self::new(endpoints, token) }
+    }
+
     /// Whether the client has several remote peers, so that an interrupted stream can continue at another.
     pub fn can_fail_over(&self) -> bool {
-        self.endpoints.len() > 1 && self.endpoints.iter().all(|endpoint| matches!(endpoint, Endpoint::Tcp { .. }))
+        let is_remote = |endpoint: &Endpoint| self.ssh.is_some() || matches!(endpoint, Endpoint::Tcp { .. });
+        self.endpoints.len() > 1 && self.endpoints.iter().all(is_remote)
     }
 
     /// Returns the endpoints in the order in which to try them, each with its index.
@@ -142,7 +153,11 @@ impl Client {
     }
 
     async fn connect(&self, index: usize, endpoint: &Endpoint) -> Result<SendRequest<Body>, Tried> {
-        connect(endpoint, self.trust.as_ref()).await.map_err(|error| {
+        let connected = match &self.ssh {
+            Some(links) => connect_over_ssh(endpoint, links).await,
+            None => connect(endpoint, self.trust.as_ref()).await,
+        };
+        connected.map_err(|error| {
             self.skip(index);
             let forbidden = error.kind() == io::ErrorKind::PermissionDenied;
             Tried { endpoint: self.name_of(endpoint), forbidden, why: plain(&error) }
@@ -326,6 +341,11 @@ async fn connect(endpoint: &Endpoint, trust: Option<&Trust>) -> io::Result<SendR
     opened.await
 }
 
+/// The future is boxed, like that of [`connect`].
+fn connect_over_ssh<'a>(endpoint: &'a Endpoint, links: &'a Links) -> BoxFuture<'a, io::Result<SendRequest<Body>>> {
+    Box::pin(async { handshake(TokioIo::new(links.connect(endpoint).await?)).await })
+}
+
 /// Enables TCP keepalive. Without it, a stream from a machine that died would never end.
 fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     setsockopt(stream, sockopt::KeepAlive, &true)?;
@@ -349,7 +369,7 @@ where
 }
 
 /// Returns the message of an OS error without its number.
-fn plain(error: &io::Error) -> String {
+pub(crate) fn plain(error: &io::Error) -> String {
     let text = error.to_string();
     text.split_once(" (os error").map_or_else(|| text.clone(), |(message, _)| message.to_lowercase())
 }

@@ -122,6 +122,7 @@ mod lab_snapshots;
 mod lab_soak;
 mod lab_source_parity;
 mod lab_sources;
+mod lab_ssh;
 mod lab_start;
 mod lab_stateful;
 mod lab_surges;

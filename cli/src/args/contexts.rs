@@ -4,22 +4,26 @@ use std::path::PathBuf;
 
 use clap::{Args as Group, Subcommand};
 
-/// Manage connections to clusters over TLS.
+/// Manage connections to clusters over SSH or TLS.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
-  rialto context connect-string - <token    # on the cluster
-  rialto context create prod -                 # on a laptop; paste the connect string
+  rialto context create prod ssh://root@m1 ssh://root@m2
+  rialto context create prod -    # paste a connect string
   rialto --context prod ps
 
 A command connects as the first of these selects: `--context`, `--api` or `--socket`; RIALTO_CONTEXT;
 RIALTO_API; RIALTO_SOCKET; the current context; the local peer.")]
 pub enum Context {
-    /// Store a connect string under a name.
+    /// Store SSH addresses or a connect string under a name.
     #[command(after_help = "\
 Examples:
+  rialto context create prod ssh://root@m1 ssh://root@m2 ssh://admin@m3:2222
   rialto context create prod rialto-connect1.…
   rialto context create prod - <connect-string    # keeps the token out of the shell's history
+
+An SSH context uses your `ssh` and its configuration, and needs no token. Its user must be root or
+in the group `rialto`. Commands move to the next address when a machine is dead.
 
 On a machine without a local peer, the first context becomes the current one.")]
     Create(NewContext),
@@ -65,13 +69,20 @@ pub struct NewContext {
     /// Name of the context.
     #[arg(value_parser = name)]
     pub name: String,
-    /// Connect string, or `-` to read it from stdin.
-    #[arg(value_name = "CONNECT-STRING", default_value = "-")]
-    pub connect_string: String,
+    /// An address `ssh://[USER@]HOST[:PORT]`, a connect string, or `-` to read a connect string from stdin.
+    #[arg(value_name = "ADDRESS|CONNECT-STRING", default_value = "-")]
+    pub connection: String,
+    /// SSH addresses of other machines of the cluster.
+    #[arg(value_name = "ADDRESS")]
+    pub more_addresses: Vec<String>,
     /// Replace a context of the same name.
     #[arg(long)]
     pub replace: bool,
 }
+
+/// Join standard input and output to the local peer, for a CLI that connects over SSH.
+#[derive(Debug, Group)]
+pub struct SshRelay {}
 
 /// The options that adapt a connect string to the operator's network and certificates.
 #[derive(Debug, Default, Group)]

@@ -15,17 +15,20 @@ Examples:
   rialto machine ls
   rialto machine drain m2")]
 pub enum Machine {
-    /// Install Rialto on a machine over SSH, and join it to the cluster.
+    /// Install Rialto on machines over SSH, and join them to the cluster or create one.
     #[command(after_help = "\
 Examples:
-  rialto machine add root@192.0.2.7
+  rialto machine add root@m1 root@m2 root@m3
   rialto machine add --package target/dist admin@m2.example.com
   rialto machine add -i ~/.ssh/cloud -p 2222 admin@192.0.2.7
 
 The machine needs systemd, and the user must be root or have sudo. A machine with dpkg and apt gets
 the Debian package, and any other gets the archive. The command uses your `ssh` and its
 configuration, and is safe to repeat. It refuses a machine whose own cluster has other members or
-data.")]
+data. It also installs restic and ssh for backups.
+
+On a computer that has no context and has never run a peer, the command creates a cluster, and
+stores the SSH context `main` for it. An SSH context gains every machine that you add.")]
     Add(AddMachine),
     /// List machines with their state and free resources.
     #[command(
@@ -192,6 +195,12 @@ pub struct AddMachine {
     /// The machine, as `ssh` accepts it.
     #[arg(value_name = "[USER@]HOST", value_parser = destination)]
     pub destination: String,
+    /// Further machines.
+    #[arg(value_name = "MORE", value_parser = destination)]
+    pub more_destinations: Vec<String>,
+    /// Create another cluster, and make its SSH context of this name the current one.
+    #[arg(long, value_name = "CONTEXT", value_parser = super::contexts::name)]
+    pub new_cluster: Option<String>,
     /// Debian package or archive to install, or a directory with those of a release.
     ///
     /// By default, a machine that has Rialto keeps its version. For any other, the command looks in the current
@@ -210,9 +219,15 @@ pub struct AddMachine {
     /// Option for `ssh -o`, such as ProxyJump=bastion.
     #[arg(long, value_name = "KEY=VALUE")]
     pub ssh_option: Vec<String>,
-    /// Time to wait for the admitted machine to come up.
+    /// Time to wait for each admitted machine to come up.
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = human::duration)]
     pub timeout: Duration,
+}
+
+impl AddMachine {
+    pub fn destinations(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.destination).chain(&self.more_destinations).map(String::as_str)
+    }
 }
 
 fn destination(text: &str) -> Result<String, String> {

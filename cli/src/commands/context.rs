@@ -3,16 +3,18 @@
 use std::io::{self, IsTerminal, Read};
 use std::time::Duration;
 
+use rialto_client::ssh::SCHEME;
 use rialto_client::{Client, Context};
 use rialto_protocol::api::{ErrorCode, TlsInfo};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::args::{self, ConnectOptions, EndpointArgs};
+use crate::args::{self, ConnectOptions, EndpointArgs, NewContext};
 use crate::contexts::{Contexts, DEFAULT};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
+use crate::ssh_context::{self, SshContext};
 use crate::{peer, table, terminal};
 
 /// The maximum length of a connect string or a token on stdin.
@@ -32,7 +34,7 @@ struct Row {
 
 pub async fn context(endpoint: &EndpointArgs, out: Output, command: args::Context) -> Result<(), Failure> {
     match command {
-        args::Context::Create(new) | args::Context::Add(new) => add(&new.name, new.connect_string, new.replace),
+        args::Context::Create(new) | args::Context::Add(new) => add(new).await,
         args::Context::Login(options) => super::sign_in::login(endpoint, out, options).await,
         args::Context::Ls => list(endpoint, out),
         args::Context::Use { name } => select(endpoint, name),
@@ -51,11 +53,23 @@ pub async fn context(endpoint: &EndpointArgs, out: Output, command: args::Contex
     }
 }
 
-fn add(name: &str, text: String, force: bool) -> Result<(), Failure> {
-    let context = Context::parse(&argument_or_stdin(text, "Connect string: ")?).map_err(|error| {
-        Failure::new(Exit::Refused, error.to_string()).hint("copy the whole output of `rialto context connect-string`")
-    })?;
-    report(match store(name, context, force)? {
+async fn add(new: NewContext) -> Result<(), Failure> {
+    let NewContext { name, connection, more_addresses, replace } = new;
+    let is_current = if connection.starts_with(SCHEME) || !more_addresses.is_empty() {
+        let machines = ssh_context::parse([&connection].into_iter().chain(&more_addresses).map(String::as_str))?;
+        // The user should not type passwords for a command that must fail.
+        check_name(&Contexts::load()?, &name, replace)?;
+        let context = SshContext::discover(machines).await?;
+        store_with(&name, replace, |all| all.insert_ssh(&name, context))?
+    } else {
+        let context = Context::parse(&argument_or_stdin(connection, "Connect string: ")?).map_err(|error| {
+            let hint = "copy the whole output of `rialto context connect-string`, or give ssh://USER@HOST";
+            Failure::new(Exit::Refused, error.to_string()).hint(hint)
+        })?;
+        store(&name, context, replace)?
+    };
+
+    report(match is_current {
         true => format!("added context {name}, which is the current context"),
         false => format!("added context {name}; select it with `rialto context use {name}` or --context"),
     });
@@ -64,18 +78,29 @@ fn add(name: &str, text: String, force: bool) -> Result<(), Failure> {
 
 /// Stores a context, and returns whether it is the current one. Without a local peer, the first becomes that.
 pub(super) fn store(name: &str, context: Context, force: bool) -> Result<bool, Failure> {
+    store_with(name, force, |all| {
+        all.contexts.insert(name.into(), context);
+    })
+}
+
+fn store_with(name: &str, force: bool, insert: impl FnOnce(&mut Contexts)) -> Result<bool, Failure> {
     let has_local_peer = peer::local().iter().any(|socket| socket.exists());
     Contexts::update(|all| {
-        if !force && all.contexts.contains_key(name) {
-            let failure = Failure::new(Exit::Refused, format!("context {name} already exists"));
-            return Err(failure.hint("pass --replace to overwrite it"));
-        }
+        check_name(all, name, force)?;
         if all.contexts.is_empty() && !has_local_peer {
             all.current = Some(name.into());
         }
-        all.contexts.insert(name.into(), context);
+        insert(all);
         Ok(all.current.as_deref() == Some(name))
     })
+}
+
+fn check_name(all: &Contexts, name: &str, force: bool) -> Result<(), Failure> {
+    if !force && all.contexts.contains_key(name) {
+        let failure = Failure::new(Exit::Refused, format!("context {name} already exists"));
+        return Err(failure.hint("pass --replace to overwrite it"));
+    }
+    Ok(())
 }
 
 fn list(endpoint: &EndpointArgs, out: Output) -> Result<(), Failure> {

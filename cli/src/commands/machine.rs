@@ -2,6 +2,7 @@
 
 mod add;
 mod drain;
+mod founding;
 mod package;
 mod remote;
 mod tolerance;
@@ -13,6 +14,7 @@ use rialto_protocol::api::{MachineLabels, MachineRow, ObjectKind};
 use rialto_protocol::model::constraint::{BUILDAH, NO_BUILDAH};
 use serde::Serialize;
 
+pub use self::add::add;
 use super::in_use::Removal;
 use crate::args::Machine;
 use crate::exit::{Exit, Failure};
@@ -48,7 +50,7 @@ const HEADER: [&str; 16] = [
 
 pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(), Failure> {
     match machine {
-        Machine::Add(add) => add::add(client, out, &add).await,
+        Machine::Add(_) => unreachable!("`perform` runs it without a client"),
         Machine::Tolerance { time, floating_address } => {
             tolerance::tolerance(client, out, time, floating_address).await
         }

@@ -97,7 +97,7 @@ mod watch;
 use rialto_client::Client;
 
 use self::deadline::Deadline;
-use crate::args::{Args, CliCommand, Locks};
+use crate::args::{Args, CliCommand, Locks, Machine};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::peer;
@@ -132,6 +132,17 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
     }
     if let CliCommand::Context(context) = args.subcommand {
         return context::context(&args.endpoint, out, context).await.map(|()| Exit::Done);
+    }
+    if let CliCommand::SshRelay(_) = args.subcommand {
+        rialto_client::ssh::relay(peer::relayed_sockets(&args.endpoint)).await?;
+        return Ok(Exit::Done);
+    }
+    // This command may have to create the cluster before it can connect.
+    if let CliCommand::Machine(Machine::Add(add)) = &args.subcommand {
+        let command = Box::pin(machine::add(&args.endpoint, args.namespace, out, add));
+        let added =
+            if reminder::applies_to(&args.subcommand) { reminder::during(command).await } else { command.await };
+        return added.map(|()| Exit::Done);
     }
     let client = peer::client(&args.endpoint).await?;
     let client = crate::namespace::select(client, args.namespace)?;
@@ -236,7 +247,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Doctor(doctor) => return doctor::doctor(&client, out, doctor).await,
         CliCommand::Ui(ui) => ui::ui(&client, out, ui).await?,
         CliCommand::Version(_) => version::version(&client, out).await?,
-        CliCommand::Completion(_) | CliCommand::Man(_) | CliCommand::Context(_) => {}
+        CliCommand::Completion(_) | CliCommand::Man(_) | CliCommand::Context(_) | CliCommand::SshRelay(_) => {}
     }
     if !shows_machines && let Some((alive, known)) = client.minority() {
         crate::output::report(format!(

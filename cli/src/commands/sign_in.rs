@@ -12,7 +12,7 @@ use rialto_protocol::api::ErrorCode;
 use self::redirect::Receiver;
 use super::context::{argument_or_stdin, store};
 use crate::args::{EndpointArgs, SignIn};
-use crate::contexts::Contexts;
+use crate::contexts::{Contexts, uses_ssh};
 use crate::exit::{Exit, Failure};
 use crate::human;
 use crate::output::{Output, report};
@@ -30,6 +30,10 @@ pub async fn login(endpoint: &EndpointArgs, out: Output, options: SignIn) -> Res
     let stored = Contexts::load()?.contexts.remove(&name);
     let api = || variable("RIALTO_API").map(|api| api.to_string_lossy().into_owned());
     let mut context = match (endpoint.api.clone(), stored) {
+        (None, Some(stored)) if uses_ssh(&stored) => {
+            let failure = Failure::new(Exit::Refused, format!("context {name} uses SSH, which needs no sign-in"));
+            return Err(failure.hint("create another with `rialto context login NAME --api https://HOST:PORT`"));
+        }
         (None, Some(stored)) => stored,
         (given, _) => {
             let missing = || Failure::new(Exit::NotFound, format!("context {name} not found"));

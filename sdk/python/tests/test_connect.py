@@ -50,6 +50,7 @@ def test_a_namespace_confines_the_calls(lab, cluster):
         ({"address": "m1:7401"}, "not a peer address"),
         ({"address": "http://127.0.0.1:x"}, "not a peer address"),
         ({"address": ["https://127.0.0.1:1", "http://127.0.0.1:1"]}, "expected https://"),
+        ({"address": "ssh://root@m1"}, "only the CLI"),
         ({"address": []}, "empty"),
         ({"address": "rialto-connect1.secret"}, "as `context`"),
         ({"context": "rialto-connect1.secret"}, "truncated or corrupt"),

@@ -1,4 +1,4 @@
-//! `rialto machine add`: installs Rialto on a machine over SSH, and joins it to the cluster.
+//! `rialto machine add`: installs Rialto on machines over SSH, and joins them to the cluster.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,57 +7,136 @@ use rialto_client::Client;
 use rialto_protocol::api::MachineRow;
 use tokio::time::{sleep, timeout};
 
-use super::package::{self, Format};
-use super::remote::Remote;
-use crate::args::AddMachine;
+use super::founding::{self, Target};
+use super::package;
+use super::remote::{Installation, Remote};
+use crate::args::{AddMachine, EndpointArgs};
+use crate::commands::disk_watch;
+use crate::contexts::Contexts;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
+use crate::{namespace, peer};
 
 /// The lifetime of the invitation. It covers the stop of the machine's own peer.
 const INVITATION_TTL: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub async fn add(client: &Client, out: Output, add: &AddMachine) -> Result<(), Failure> {
-    let destination = add.destination.as_str();
+pub async fn add(
+    endpoint: &EndpointArgs,
+    namespace: Option<String>,
+    out: Output,
+    add: &AddMachine,
+) -> Result<(), Failure> {
     if let Some(path) = add.package.as_ref().filter(|path| !path.exists()) {
         return Err(Failure::new(Exit::NotFound, format!("--package: {} does not exist", path.display())));
     }
     let upgrade_key = add.upgrade_key.as_deref().map(read_key).transpose()?;
-    // This needs the same role as an invitation, so a caller without it fails before the machine is changed.
+
+    let target = founding::target(endpoint, add)?;
+    let ssh_context = match &target {
+        Target::Selected(Some(name)) if Contexts::load()?.ssh(name).is_some() => Some(name),
+        Target::Selected(_) => None,
+        Target::Resumed(name) | Target::New(name) => Some(name),
+    };
+    if ssh_context.is_some() {
+        // An address that the context cannot store must fail before a machine is changed.
+        add.destinations().try_for_each(|destination| founding::machine_at(destination, add).map(drop))?;
+    }
+
+    let mut remotes = Vec::new();
+    let client = match &target {
+        Target::Selected(_) => peer::client(endpoint).await?,
+        Target::Resumed(name) => peer::of_context(name, None).await?,
+        Target::New(name) => {
+            remotes = connect_all(add).await?;
+            founding::found(name, &mut remotes, add).await?;
+            peer::of_context(name, None).await?
+        }
+    };
+    let client = namespace::select(client, namespace)?;
+    // This needs the same role as an invitation, so a caller without it fails before a machine is changed.
     client.doctor().await?;
-    let mut remote = Remote::connect(add).await?;
-    let architecture = remote.expect("architecture").await?;
-    let format = if remote.expect("format").await? == "deb" { Format::Debian } else { Format::Archive };
-    let (state, listing) = remote.response().await?;
-    // A peer that is not running lists nothing. `rialtod join` then decides from its data directory.
-    let theirs: Vec<MachineRow> = serde_json::from_str(&listing).unwrap_or_default();
-    let member = membership(destination, &theirs, &client.machines().await?.data.machines)?;
+    if remotes.is_empty() {
+        remotes = connect_all(add).await?;
+    }
+
+    let mut added = Vec::new();
+    for mut remote in remotes {
+        let machine = disk_watch::during(&client, add_one(&client, &mut remote, upgrade_key.as_deref(), add)).await?;
+        if let Some(name) = ssh_context {
+            founding::record(name, &mut remote, &machine.id, add).await?;
+        }
+        added.push(machine);
+    }
+
+    match added.as_slice() {
+        [machine] => out.data(machine, String::new),
+        several => out.data(several, String::new),
+    }
+}
+
+/// Logs in to all machines, so that a wrong address or password fails before any machine is changed.
+async fn connect_all(add: &AddMachine) -> Result<Vec<Remote>, Failure> {
+    let mut remotes = Vec::new();
+    for destination in add.destinations() {
+        remotes.push(Remote::connect(destination, add).await?);
+    }
+    Ok(remotes)
+}
+
+/// Makes a machine a member, unless it is one, and waits until it is up.
+async fn add_one(
+    client: &Client,
+    remote: &mut Remote,
+    upgrade_key: Option<&str>,
+    add: &AddMachine,
+) -> Result<MachineRow, Failure> {
+    let destination = remote.destination.clone();
+    let installation = remote.describe().await?;
+    let member = match &installation {
+        Installation::Running(theirs) => membership(&destination, theirs, &client.machines().await?.data.machines)?,
+        // `rialtod join` decides from the data directory of a stopped peer.
+        Installation::Absent | Installation::Stopped => None,
+    };
+
     let id = match member {
         Some(id) => id,
         None => {
-            if state == "absent" || add.package.is_some() {
-                let file = package::find(add.package.as_deref(), format, &architecture)?;
-                report(format!("installing {} on {destination}", file.display()));
-                remote.install(&file).await?;
+            if matches!(installation, Installation::Absent) || add.package.is_some() {
+                install(remote, add).await?;
             }
             report(format!("joining {destination} to the cluster"));
-            join(client, &mut remote).await?
+            join(client, remote).await?
         }
     };
     if let Some(key) = upgrade_key {
-        let file = remote.trust(&key).await?;
+        let file = remote.trust(key).await?;
         report(format!("the upgrade key is in {file} on {destination}"));
     }
-    let machine = timeout(add.timeout, wait_until_up(client, destination, &id)).await.map_err(|_| {
+
+    let machine = timeout(add.timeout, wait_until_up(client, &destination, &id)).await.map_err(|_| {
         Failure::new(Exit::TimedOut, format!("{destination} is admitted, but is not up after {:?}", add.timeout))
             .hint("see `journalctl -u rialtod` there, and check that the machines reach each other on TCP 7400")
     })??;
+    // A member gets them too, because an earlier command may have been interrupted here.
+    let missing = remote.install_backup_programs().await?;
+
     report(format!("{destination} is a member of the cluster, with the name {}", machine.name));
     if let Some(reason) = &machine.reason {
         let which = if machine.state == "no-executor" { "tasks" } else { "all tasks" };
         report(format!("warning: {} cannot run {which}: {reason}", machine.name));
     }
-    out.data(&machine, String::new)
+    for program in missing {
+        report(format!("warning: cannot install {program} on {destination}; backups need it, so install it there"));
+    }
+    Ok(machine)
+}
+
+/// Installs the package that fits the machine.
+pub(super) async fn install(remote: &mut Remote, add: &AddMachine) -> Result<(), Failure> {
+    let file = package::find(add.package.as_deref(), remote.format, &remote.architecture)?;
+    report(format!("installing {} on {}", file.display(), remote.destination));
+    remote.install(&file).await
 }
 
 /// Returns the only line of a file with a public key. A private key never leaves this machine.

@@ -4,9 +4,11 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::process::Stdio;
 
+use rialto_protocol::api::MachineRow;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
+use super::package::Format;
 use crate::args::AddMachine;
 use crate::exit::{Exit, Failure};
 use crate::output::report;
@@ -30,9 +32,20 @@ const LINE_BYTES_MAX: u64 = 32 << 20;
 /// The exit code of `ssh` for its own errors.
 const SSH_FAILED: i32 = 255;
 
+/// What a machine has of Rialto.
+pub enum Installation {
+    Absent,
+    /// The programs, but no peer that answers.
+    Stopped,
+    /// A peer, which lists these machines.
+    Running(Vec<MachineRow>),
+}
+
 /// A running session. Dropping it ends `ssh`.
 pub struct Remote {
-    destination: String,
+    pub destination: String,
+    pub architecture: String,
+    pub format: Format,
     ssh: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
@@ -42,7 +55,7 @@ pub struct Remote {
 
 impl Remote {
     /// Starts the script. `ssh` uses the terminal for its own questions and errors.
-    pub async fn connect(add: &AddMachine) -> Result<Self, Failure> {
+    pub async fn connect(destination: &str, add: &AddMachine) -> Result<Self, Failure> {
         let mut command = Command::new("ssh");
         command.arg("-T").args(add.ssh_option.iter().flat_map(|option| ["-o", option.as_str()]));
         // The first value of an option counts, so these are defaults.
@@ -53,17 +66,58 @@ impl Remote {
         if let Some(identity) = &add.identity {
             command.arg("-i").arg(identity);
         }
-        command.arg("--").arg(&add.destination).arg(format!("sh -c {} sh {}", quoted(AS_ROOT), quoted(LOADER)));
+        command.arg("--").arg(destination).arg(format!("sh -c {} sh {}", quoted(AS_ROOT), quoted(LOADER)));
         let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn();
         let mut ssh = started.map_err(|error| {
             Failure::new(Exit::Failed, format!("cannot run ssh: {error}")).hint("install the OpenSSH client")
         })?;
         let (input, output) = ssh.stdin.take().zip(ssh.stdout.take()).expect("both streams are pipes");
-        let (destination, output) = (add.destination.clone(), BufReader::new(output));
-        let mut remote = Self { destination, ssh, input, output, recent: VecDeque::new() };
+
+        let mut remote = Self {
+            destination: destination.into(),
+            architecture: String::new(),
+            format: Format::Archive,
+            ssh,
+            input,
+            output: BufReader::new(output),
+            recent: VecDeque::new(),
+        };
         remote.expect("ready").await?;
         remote.send(format!("{}\n{SCRIPT}", SCRIPT.len()).as_bytes()).await;
+        remote.architecture = remote.expect("architecture").await?;
+        if remote.expect("format").await? == "deb" {
+            remote.format = Format::Debian;
+        }
         Ok(remote)
+    }
+
+    /// Finds out what the machine has now.
+    pub async fn describe(&mut self) -> Result<Installation, Failure> {
+        self.send(b"describe\n").await;
+        let (state, listing) = self.response().await?;
+        if state == "absent" {
+            return Ok(Installation::Absent);
+        }
+        Ok(serde_json::from_str(&listing).map_or(Installation::Stopped, Installation::Running))
+    }
+
+    /// Starts the peer, now and at every boot. A peer without a cluster creates one.
+    pub async fn start(&mut self) -> Result<(), Failure> {
+        self.send(b"start\n").await;
+        self.expect("started").await.map(drop)
+    }
+
+    /// Adds the user who has logged in to the group of the peer's socket. Returns the name, unless nothing was needed.
+    pub async fn authorize(&mut self) -> Result<Option<String>, Failure> {
+        self.send(b"authorize\n").await;
+        let user = self.expect("authorized").await?;
+        Ok((!user.is_empty()).then_some(user))
+    }
+
+    /// Installs restic and ssh with the machine's package manager. Returns those that are still missing.
+    pub async fn install_backup_programs(&mut self) -> Result<Vec<String>, Failure> {
+        self.send(b"equip\n").await;
+        Ok(self.expect("missing").await?.split_whitespace().map(Into::into).collect())
     }
 
     /// Sends a Debian package or an archive, and waits until it is installed.
@@ -89,7 +143,7 @@ impl Remote {
     }
 
     /// Returns the value of the next response, which must have this name.
-    pub async fn expect(&mut self, name: &str) -> Result<String, Failure> {
+    async fn expect(&mut self, name: &str) -> Result<String, Failure> {
         match self.response().await? {
             (found, value) if found == name => Ok(value),
             (found, _) => Err(self.failure(&format!("unexpected response {found:?}"))),
@@ -97,7 +151,7 @@ impl Remote {
     }
 
     /// Returns the name and the value of the next response.
-    pub async fn response(&mut self) -> Result<(String, String), Failure> {
+    async fn response(&mut self) -> Result<(String, String), Failure> {
         loop {
             let mut line = Vec::new();
             if (&mut self.output).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {

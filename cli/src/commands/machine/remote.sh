@@ -1,8 +1,9 @@
 #!/bin/sh
 # Runs as root on a new machine, for `rialto machine add`.
 #
-# It reads one request per line from standard input: `install BYTES`, followed by the Debian package or the archive,
-# `join TOKEN` or `trust KEY`. Each response is a line that starts with @rialto. All other output explains a failure.
+# It reads one request per line from standard input: `describe`, `install BYTES`, followed by the Debian package or the
+# archive, `start`, `join TOKEN`, `trust KEY`, `authorize` or `equip`. Each response is a line that starts with @rialto.
+# All other output explains a failure.
 # Only built-in commands handle the token, so it never appears in a command line.
 set -u
 umask 022
@@ -45,7 +46,29 @@ read_settings() {
   done </etc/default/rialtod
 }
 
-apt_get() { apt-get -q -y -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold "$@" </dev/null; }
+has() { command -v "$1" >/dev/null; }
+
+# Collects a program's output before printing it. A package manager that wrote to a lost connection would die halfway.
+to_the_end() {
+  output=$("$@" 2>&1 </dev/null 9>&-)
+  code=$?
+  printf '%s\n' "$output"
+  return $code
+}
+
+apt_get() { to_the_end apt-get -q -y -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold "$@"; }
+
+# A new machine may have no package lists yet.
+apt_install() { apt_get --no-remove install "$@" || { apt_get update && apt_get --no-remove install "$@"; }; }
+
+describe() {
+  if has rialtod; then
+    # Root may have a context for another cluster.
+    respond machines "$(read_settings && RIALTO_CONTEXT=default timeout 20 rialto -o json machine ls 2>/dev/null </dev/null)"
+  else
+    respond absent
+  fi
+}
 
 install_package() {
   work=$(mktemp -d) || fail "cannot create a temporary directory"
@@ -66,7 +89,7 @@ install_archive() {
     fail "cannot unpack the archive"
   [ -f "$work/archive/install.sh" ] || fail "the archive has no install.sh; give rialto-VERSION-linux-$architecture.tar.gz"
   # The directory may forbid running programs. The peer starts when it has joined.
-  sh "$work/archive/install.sh" --no-start </dev/null || fail "cannot install the archive"
+  to_the_end sh "$work/archive/install.sh" --no-start || fail "cannot install the archive"
 }
 
 install_debian() {
@@ -81,9 +104,45 @@ install_debian() {
   elif ! is_running; then
     undo=stop
   fi
-  # A new machine may have no package lists yet.
-  apt_get --no-remove install "$file" || { apt_get update && apt_get --no-remove install "$file"; } ||
-    fail "cannot install the package"
+  apt_install "$file" || fail "cannot install the package"
+}
+
+# Usage: install_program PROGRAM DEBIAN_PACKAGE RPM_PACKAGE ARCH_PACKAGE
+# Prints the name of the program if it is still missing.
+install_program() {
+  if has "$1"; then
+    return
+  elif dpkg --status dpkg && has apt-get; then
+    apt_install --no-install-recommends "$2"
+  elif has dnf; then
+    to_the_end dnf -y install "$3"
+  elif has zypper; then
+    to_the_end zypper --non-interactive install "$3"
+  elif has pacman; then
+    to_the_end pacman -S --needed --noconfirm "$4"
+  fi >/dev/null 2>&1
+  has "$1" || printf '%s ' "$1"
+}
+
+# The Debian package only recommends these programs, and apt skips a recommendation that its lists do not have.
+install_backup_programs() {
+  respond missing "$(install_program restic restic restic restic; install_program ssh openssh-client openssh-clients openssh)"
+}
+
+start_peer() {
+  systemctl enable --now rialtod </dev/null || fail "the service does not start; see journalctl -u rialtod there"
+  respond started
+}
+
+# The group gives nothing to a user who could already run this script as root.
+authorize_user() {
+  user=${SUDO_USER:-root}
+  if [ "$user" = root ] || id -nG -- "$user" | tr ' ' '\n' | grep -qx rialto; then
+    respond authorized
+    return
+  fi
+  usermod -aG rialto -- "$user" </dev/null || fail "cannot add $user to the group rialto; connect as root"
+  respond authorized "$user"
 }
 
 join_cluster() {
@@ -119,17 +178,20 @@ fi
 [ -d /run/systemd/system ] || fail "systemd is not running; install rialtod there and run rialtod --join TOKEN"
 respond architecture "$architecture"
 respond format "$format"
-if command -v rialtod >/dev/null; then
-  respond machines "$(read_settings && timeout 20 rialto -o json machine ls 2>/dev/null </dev/null)"
-else
-  respond absent
-fi
 
+exec 9>/run/rialto-machine-add.lock
 while read -r request argument; do
+  # The script of an interrupted command may still be installing, and then stops the peer.
+  ! has flock || flock -w 900 9 || fail "another rialto machine add is still changing this machine"
   case $request in
+    describe) describe ;;
     install) install_package "$argument" ;;
+    start) start_peer ;;
     join) join_cluster "$argument" ;;
     trust) trust_key "$argument" ;;
+    authorize) authorize_user ;;
+    equip) install_backup_programs ;;
     *) fail "unknown request" ;;
   esac
+  ! has flock || flock -u 9
 done

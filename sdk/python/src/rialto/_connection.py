@@ -54,6 +54,8 @@ class Address:
         """Parses a path, `unix:PATH` or `http://HOST:PORT`. With `trust`, it accepts only `https://HOST[:PORT]`."""
         if trust is None and text.startswith(("/", ".", "unix:")):
             return cls(text.removeprefix("unix:").removeprefix("//"))
+        if text.startswith("ssh://"):
+            raise ConfigError(f"only the CLI can connect to {text!r}; use a context from a connect string")
         scheme = "https" if trust else "http"
         try:
             url = urlsplit(text)
