@@ -1,5 +1,6 @@
 //! Tests the null executor.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -56,8 +57,8 @@ async fn the_command_sets_the_duration_of_a_task() {
     assert!(matches!(next(&mut events).await, TaskReport::Failed { .. }));
 }
 
-#[tokio::test]
-async fn thousands_of_tasks_finish_per_second() {
+/// Starts many tasks at once, waits for the exit of each, and returns how many have finished per second.
+async fn run_burst() -> f64 {
     const TASKS: u32 = 20_000;
     let (reports, mut events) = mpsc::channel(64);
     let executor = Executor::null(reports);
@@ -65,13 +66,29 @@ async fn thousands_of_tasks_finish_per_second() {
     for number in 0..TASKS {
         executor.order(Command::Start { claim: claim(number), spec: spec(&["true"]) });
     }
-    let mut ended = 0;
-    while ended < TASKS {
-        if let Some(ExecutorEvent::Task { report: TaskReport::Exited { .. }, .. }) = events.recv().await {
-            ended += 1;
+
+    let mut open: HashSet<ClaimId> = (0..TASKS).map(claim).collect();
+    while !open.is_empty() {
+        if let ExecutorEvent::Task { claim, report: TaskReport::Exited { exit_code, .. } } =
+            events.recv().await.unwrap()
+        {
+            assert_eq!((open.remove(&claim), exit_code), (true, 0));
         }
     }
-    let rate = f64::from(TASKS) / begun.elapsed().as_secs_f64();
-    eprintln!("{rate:.0} tasks a second");
-    assert!(rate > 5_000.0, "{rate}");
+    f64::from(TASKS) / begun.elapsed().as_secs_f64()
+}
+
+#[tokio::test]
+async fn each_task_of_a_burst_exits_once() {
+    run_burst().await;
+}
+
+mod speed {
+    #[tokio::test]
+    #[ignore = "a measurement"]
+    async fn thousands_of_tasks_finish_per_second() {
+        let rate = super::run_burst().await;
+        eprintln!("{rate:.0} tasks a second");
+        assert!(rate > 5_000.0, "{rate}");
+    }
 }
