@@ -44,9 +44,9 @@ pub async fn settled(
     let left = || end.map_or(POLL_MAX, |end| end.saturating_duration_since(Instant::now()).min(POLL_MAX));
     let is_settled = |run: &JobRun| run.state.has_ended() || run.blocked;
 
-    // Only this route knows whether no machine could ever run the job.
+    // Only this route knows whether no machine could ever run the job. It lists all tasks, so ask only if one is queued.
     let service = Name::of(name).without_slot().whole;
-    if !runs.iter().all(is_settled)
+    if runs.iter().any(|run| !is_settled(run) && run.counts.queued > 0)
         && let Err(error) = client.wait(service, Wait::Finished, Duration::ZERO).await
         && error.code() == Some(ErrorCode::Unplaceable)
     {

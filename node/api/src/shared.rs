@@ -18,7 +18,7 @@ use super::http::caller::Caller;
 use super::http::error::Problem;
 use super::http::minority;
 use super::pools::exhausted;
-use super::tasks::watch::Watcher;
+use super::tasks::watch::{Signal, Watcher};
 use super::{Api, Shared};
 
 impl Api {
@@ -61,6 +61,20 @@ impl Shared {
         result.await.ok_or_else(Problem::going_down)
     }
 
+    /// Like [`Self::read`], for a read that follows every [`Signal`]. Its cost delays the next one.
+    pub(super) async fn reread<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(View<'_>) -> T + Send + 'static,
+    ) -> Result<T, Problem> {
+        let caller = self.caller.clone();
+        let permit = self.pools.reads.take(self.namespace()).await;
+        let result = self.handle.watch_view(move |view| {
+            let _permit = permit;
+            read(view.in_namespace(&caller.scope.namespace))
+        });
+        result.await.ok_or_else(Problem::going_down)
+    }
+
     /// Builds a response from the brain's current view of the caller's namespace.
     pub(super) async fn answer<T: Send + 'static>(
         &self,
@@ -90,6 +104,11 @@ impl Shared {
     pub(super) async fn watch(&self, app: &str) -> Result<Watcher, Problem> {
         // Another peer asks only about this machine's tasks. A lookup would make every such machine follow the whole app.
         self.watches.watch(self.namespace(), app, !self.is_for_peer).await.ok_or_else(Problem::going_down)
+    }
+
+    /// Like [`Self::watch`], without snapshots.
+    pub(super) fn signal(&self, app: &str) -> Signal {
+        self.watches.signal(self.namespace(), app, !self.is_for_peer)
     }
 
     /// Reserves a slot for a streaming or waiting request.

@@ -95,7 +95,7 @@ async fn await_runs(api: &Shared, name: &str, all: bool, timeout_ms: u64) -> Res
     let deadline = Instant::now() + Duration::from_millis(timeout_ms.unwrap_or(WAIT_MS).min(WAIT_MS_MAX));
 
     let _follower = api.follower()?;
-    let mut watcher = api.watch(app_of(name)).await?;
+    let mut signal = api.signal(app_of(name));
     let whole = name.to_string();
     let mut runs = api.read(move |view| runs_of(view, &whole, all)).await??;
 
@@ -104,14 +104,14 @@ async fn await_runs(api: &Shared, name: &str, all: bool, timeout_ms: u64) -> Res
     let awaited: BTreeSet<(String, Option<String>)> = runs.iter().map(identify).collect();
     while !runs.iter().all(is_settled) && Instant::now() < deadline {
         tokio::select! {
-            is_open = watcher.changed() => if !is_open { return Err(Problem::going_down()) },
+            is_open = signal.changed() => if !is_open { return Err(Problem::going_down()) },
             () = sleep_until(deadline.min(Instant::now() + LOOK_INTERVAL)) => {}
             () = api.closing.cancelled() => return Err(Problem::going_down()),
         }
         sleep(LOOK_PAUSE).await;
 
         let whole = name.to_string();
-        runs = api.read(move |view| runs_of(view, &whole, true)).await??;
+        runs = api.reread(move |view| runs_of(view, &whole, true)).await??;
         runs.retain(|run| awaited.contains(&identify(run)));
         if runs.len() < awaited.len() {
             return Err(Problem::new(ErrorCode::Conflict, format!("a run of {name} was removed before its end")));

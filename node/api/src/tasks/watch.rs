@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rialto_node_base::background;
 use rialto_node_driver::handle::Handle;
-use rialto_node_driver::updates::Scope;
+use rialto_node_driver::updates::{Scope, Updates};
 use rialto_node_runner::{Failure, Name, succeeded, supervise};
 use rialto_protocol::api::TaskRow;
 use rialto_protocol::base::ids::ClaimId;
@@ -147,13 +147,7 @@ impl Watches {
     /// With `follows`, the snapshots also have the confined claims of other machines.
     pub async fn watch(&self, namespace: &str, app: &str, follows: bool) -> Option<Watcher> {
         let app = qualify(namespace, app);
-        let _mark = follows.then(|| {
-            let mut followed = self.inner.followed.lock().unwrap_or_else(PoisonError::into_inner);
-            let entry = followed.entry(app.clone()).or_default();
-            let mark = entry.upgrade().unwrap_or_default();
-            *entry = Arc::downgrade(&mark);
-            mark
-        });
+        let _mark = follows.then(|| self.inner.follow(&app));
         let latest = {
             let mut apps = self.inner.apps.lock().unwrap_or_else(PoisonError::into_inner);
             let sender = apps.entry(app.clone()).or_insert_with(|| watch::channel(None).0);
@@ -164,9 +158,61 @@ impl Watches {
         let mut snapshots = self.inner.handle.read(self.inner.snapshot_reader(vec![app])).await?;
         snapshots.pop().map(|seen| Watcher { seen: Arc::new(seen), latest, _mark })
     }
+
+    /// Like [`Watches::watch`], for a caller that reads the brain itself. It saves a snapshot of every task at each change.
+    pub(crate) fn signal(&self, namespace: &str, app: &str, follows: bool) -> Signal {
+        let app = qualify(namespace, app);
+        let _mark = follows.then(|| self.inner.follow(&app));
+        self.inner.subscribed.notify_one();
+
+        let mut updates = self.inner.handle.changes();
+        let count = updates.borrow_and_update().count();
+        Signal { app, updates, count, _mark }
+    }
+}
+
+/// A subscription to the fact that one app has changed.
+pub(crate) struct Signal {
+    /// The app's qualified name.
+    app: String,
+    updates: watch::Receiver<Updates>,
+    /// The number of the last notification that was examined.
+    count: u64,
+    _mark: Option<Arc<()>>,
+}
+
+impl Signal {
+    /// Waits for a change that may affect the app. Returns `false` if the peer is shutting down.
+    pub(crate) async fn changed(&mut self) -> bool {
+        while self.updates.changed().await.is_ok() {
+            let updates = self.updates.borrow_and_update();
+            let scope = updates.since(self.count);
+            self.count = updates.count();
+            if scope.holds(&self.app) {
+                return true;
+            }
+        }
+        false
+    }
 }
 
 impl Inner {
+    /// Has the app with this qualified name looked up for as long as the returned mark exists.
+    fn follow(&self, app: &str) -> Arc<()> {
+        let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        let entry = followed.entry(app.to_string()).or_default();
+        let mark = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&mark);
+        mark
+    }
+
+    /// Forgets the apps whose marks are gone, and returns whether any is left.
+    fn follows_any(&self) -> bool {
+        let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        followed.retain(|_, mark| mark.strong_count() > 0);
+        !followed.is_empty()
+    }
+
     /// Returns a closure that snapshots the apps with these qualified names.
     fn snapshot_reader(&self, apps: Vec<String>) -> impl FnOnce(&Brain, Now) -> Vec<AppSnapshot> + Send + use<> {
         let snapshots = self.snapshots.clone();
@@ -182,7 +228,7 @@ impl Inner {
         let mut changes = self.handle.changes();
         let (mut last_count, mut lookup_at) = (0, Instant::now());
         loop {
-            self.followed.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, mark| mark.strong_count() > 0);
+            let follows_any = self.follows_any();
             if self.handle.confines_runs() && lookup_at <= Instant::now() {
                 lookup_at = Instant::now() + LOOKUP_INTERVAL;
                 self.look_up_followed();
@@ -201,7 +247,7 @@ impl Inner {
             tokio::select! {
                 // A new watcher has its own first snapshot and needs only later changes.
                 () = self.subscribed.notified() => {}
-                () = tokio::time::sleep_until(lookup_at), if !idle && self.handle.confines_runs() => {}
+                () = tokio::time::sleep_until(lookup_at), if follows_any && self.handle.confines_runs() => {}
                 changed = changes.changed(), if !idle => if changed.is_err() { break },
             }
         }
