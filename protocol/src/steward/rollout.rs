@@ -23,7 +23,7 @@ use super::readiness::{Obstacle, Readiness};
 use super::slot::{FORCE_POLL_MS, Outdated};
 
 pub use self::failure::any_failed;
-pub(crate) use self::failure::last_pull_error;
+pub(crate) use self::failure::{any_failed_with, last_pull_error};
 
 /// The longest that a task on a draining machine waits for room for its replacement or for the service's other tasks, in ms.
 pub(crate) const LEAVE_MS: u64 = 30_000;
@@ -567,7 +567,7 @@ pub(crate) fn command_for(spec: &ServiceSpec, revision: u64, order: &RolloutRequ
 }
 
 /// Whether the rollout of a revision is a rollback. It stays one when a pause replaces its command, and when the service
-/// is restarted before it ends.
+/// is restarted before every slot has the restored revision.
 pub(crate) fn is_rollback(
     spec: &ServiceSpec,
     revision: u64,
@@ -576,9 +576,20 @@ pub(crate) fn is_rollback(
 ) -> bool {
     let is_ordered = order.is_some_and(|order| order.revision == revision && order.word == RolloutCommand::Back);
     let is_recorded = progress.is_some_and(|progress| {
-        progress.back && (progress.to == revision || (progress.is_on() && spec.is_restart_of(progress.to)))
+        progress.back && (progress.to == revision || (has_work_left(progress) && spec.is_restart_of(progress.to)))
     });
     is_ordered || is_recorded
+}
+
+/// Whether a rollout does more than monitor its tasks.
+///
+/// A restart after that point is a release of its own. It may deliver a wrong secret, and must then be rolled back in turn.
+fn has_work_left(progress: &Progress) -> bool {
+    match progress.phase {
+        Phase::Done => false,
+        Phase::Going => progress.updated == 0 || progress.updated < progress.total,
+        _ => true,
+    }
 }
 
 /// The command, current or earlier, that lets a rollout continue.

@@ -1,6 +1,8 @@
 //! Tests that the end of a change is recorded, and stays as it is.
 
 use rialto_protocol::api::{ChangeResult, ChangeState};
+use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::event::Request;
 use rialto_protocol::model::{FailureAction, Pace, Sequence, ServiceSpec};
 use rialto_sim::test_cluster::{TestCluster, service};
 
@@ -75,4 +77,61 @@ fn a_scaling_after_a_failed_rollout_succeeds_and_does_not_make_the_release_good(
         assert_eq!((result.state, result.last_good.as_ref()), (ChangeState::Succeeded, Some(&good)), "{result:?}");
         assert_eq!(cluster.running(APP), replicas as usize);
     }
+}
+
+/// Deploys a start-first release of one task, and returns the change's ID.
+fn deploy_start_first(cluster: &mut TestCluster, command: &[&str]) -> String {
+    let mut web = ServiceSpec { command: command.iter().map(ToString::to_string).collect(), ..service(1, 10) };
+    web.rollout.update =
+        Some(Pace { failure_action: FailureAction::Rollback, order: Sequence::StartFirst, ..Pace::default() });
+    cluster.deploy(APP, vec![("web", web)]);
+    latest_by_user(cluster)
+}
+
+fn latest_by_user(cluster: &mut TestCluster) -> String {
+    cluster.run(100);
+    let revisions = cluster.view(cluster.at).typed_history(APP, false).unwrap().revisions;
+    revisions.into_iter().rfind(|revision| !revision.by_steward).unwrap().row.revision
+}
+
+/// A corrected secret gives the same revision as the wrong one did.
+#[test]
+fn a_release_that_was_rolled_back_succeeds_once_its_cause_is_gone() {
+    let mut cluster = TestCluster::new(3, MACHINES);
+    let good = deploy_start_first(&mut cluster, &["forever"]);
+    assert_eq!(end(&mut cluster, &good).state, ChangeState::Succeeded);
+
+    let fails_once = ["until", "3", "forever"];
+    let first = deploy_start_first(&mut cluster, &fails_once);
+    assert_eq!(end(&mut cluster, &first).state, ChangeState::RolledBack);
+    cluster.run(10_000);
+
+    let second = deploy_start_first(&mut cluster, &fails_once);
+    let result = end(&mut cluster, &second);
+    assert_eq!(result.state, ChangeState::Succeeded, "{result:?}");
+
+    cluster.run(30_000);
+    let tasks: Vec<_> = (0..MACHINES).flat_map(|at| cluster.containers(at, APP)).collect();
+    assert!(matches!(&tasks[..], [task] if task.spec.command == fails_once), "{tasks:?}");
+}
+
+/// A deploy delivers a changed secret as a restart.
+#[test]
+fn a_restart_right_after_a_rollback_is_a_release_that_can_be_rolled_back() {
+    let mut cluster = TestCluster::new(4, MACHINES);
+    let good = deploy_start_first(&mut cluster, &["forever"]);
+    assert_eq!(end(&mut cluster, &good).state, ChangeState::Succeeded);
+    let bad = deploy_start_first(&mut cluster, &["false"]);
+    assert_eq!(end(&mut cluster, &bad).state, ChangeState::RolledBack);
+    cluster.run(1_000);
+
+    cluster.world.machines.iter_mut().for_each(|machine| machine.executor.crashes = Some("forever".into()));
+    let change = ChangeId([99; 16]);
+    cluster.ask(Request::Renew { change, author: "test".into(), app: APP.into(), service: None });
+    let restart = latest_by_user(&mut cluster);
+    let result = end(&mut cluster, &restart);
+    assert_eq!(result.state, ChangeState::RolledBack, "{result:?}");
+
+    cluster.run(30_000);
+    assert_eq!(cluster.running(APP), 1);
 }

@@ -174,7 +174,10 @@ impl<C: ClusterState> Pass<'_, C> {
             if entries.iter().any(|entry| is_live(entry) && entry.claim.revision == revision) {
                 tally.updated += 1;
             }
-            if !spec.is_batch() && rollout::any_failed(self.now, spec, is_rollback, revision, began, entries) {
+            let is_lost = |entry: &ClaimEntry| self.is_lost(entry);
+            if !spec.is_batch()
+                && rollout::any_failed_with(self.now, spec, is_rollback, revision, began, entries, is_lost)
+            {
                 tally.failed += 1;
             }
             for entry in entries.iter().filter(|entry| is_live(entry) && entry.claim.revision != revision) {

@@ -99,6 +99,19 @@ impl Rollout<'_> {
 /// Failures from before another revision had the slot, or from before the rollout, belong to an earlier try. A task
 /// that was already running when the rollout began is not part of it.
 pub fn any_failed(now: Now, spec: &ServiceSpec, back: bool, revision: u64, began: u64, entries: &[ClaimEntry]) -> bool {
+    any_failed_with(now, spec, back, revision, began, entries, |_| false)
+}
+
+/// Like [`any_failed`]. `is_lost` tells the claims that only seem to run, because their machine is gone.
+pub(crate) fn any_failed_with(
+    now: Now,
+    spec: &ServiceSpec,
+    back: bool,
+    revision: u64,
+    began: u64,
+    entries: &[ClaimEntry],
+    is_lost: impl Fn(&ClaimEntry) -> bool,
+) -> bool {
     let of_other_revisions = entries.iter().filter(|entry| entry.claim.revision != revision);
     let last_other_attempt = of_other_revisions.map(|entry| entry.claim.attempt).max();
     let is_of_this_try = |entry: &ClaimEntry| match last_other_attempt {
@@ -107,13 +120,24 @@ pub fn any_failed(now: Now, spec: &ServiceSpec, back: bool, revision: u64, began
         _ => entry.ended_at(now).unwrap_or(entry.claim.accepted_at) > began,
     };
 
-    // A start-first rollback keeps the old task, so no later attempt separates the tries. The outage of a registry
-    // would then fail every further rollout of the revision.
+    // A start-first rollback keeps the old task, so no later attempt separates the tries. One failure would then fail every
+    // further rollout of the revision, even after its cause is gone, such as a wrong secret. The time at which this peer
+    // learned of an end separates them, because it does not depend on another machine's clock.
+    let had_ended = |entry: &ClaimEntry| {
+        let heard = now.wall.saturating_sub(now.ms.saturating_sub(entry.ended_ms));
+        entry.claim.state.has_ended() && heard <= began
+    };
+    let has_kept_old_task =
+        entries.iter().any(|entry| entry.claim.revision != revision && !had_ended(entry) && !is_lost(entry));
+    let is_earlier_try = |entry: &ClaimEntry| has_kept_old_task && had_ended(entry);
+
+    // The outage of a registry says nothing about a later rollout, even without an old task.
     let is_earlier_pull =
         |entry: &ClaimEntry| pull_error(entry).is_some() && entry.ended_at(now).is_some_and(|ended| ended <= began);
 
+    let counts = |entry: &ClaimEntry| is_of_this_try(entry) && !is_earlier_try(entry) && !is_earlier_pull(entry);
     let mut of_revision = entries.iter().filter(|entry| entry.claim.revision == revision);
-    of_revision.any(|entry| is_of_this_try(entry) && !is_earlier_pull(entry) && has_failed(spec, back, entry))
+    of_revision.any(|entry| counts(entry) && has_failed(spec, back, entry))
 }
 
 /// The error of a revision's latest failed task, if that could not pull its image.
