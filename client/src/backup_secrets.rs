@@ -16,12 +16,6 @@ impl Client {
         self.call_json(Call::with(Method::POST, "/v1/backup-secrets/check", body).waiting(REPOSITORY_TIME)).await
     }
 
-    /// Like [`Client::set_secret`], even if the value cuts backups off.
-    pub async fn force_set_secret(&self, name: &str, value: &[u8]) -> Result<Envelope<SecretSet>, Error> {
-        let path = format!("/v1/secrets/{}?force=true", escaped(name));
-        self.call_json(Call::with(Method::PUT, path, &SecretBody::of(value))).await
-    }
-
     /// Like [`Client::remove_secret`], even if the secret has the password of backups.
     pub async fn force_remove_secret(&self, name: &str) -> Result<Envelope<SecretSet>, Error> {
         self.call_json(Call::bare(Method::DELETE, format!("/v1/secrets/{}?force=true", escaped(name)))).await

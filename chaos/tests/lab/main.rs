@@ -115,6 +115,7 @@ mod lab_restores;
 mod lab_routes;
 mod lab_run;
 mod lab_run_history;
+mod lab_secret_env;
 mod lab_singleton;
 mod lab_sites;
 mod lab_sizing;

@@ -5,15 +5,17 @@ use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
 use rialto_client::Client;
-use rialto_protocol::api::{ObjectKind, SecretRow};
+use rialto_protocol::api::{ObjectKind, SecretChange, SecretRow};
 use rialto_protocol::model::volume::SECRET_BYTES_MAX;
 
 use super::in_use::Removal;
 use crate::args::{Secret, SecretValue};
 use crate::exit::{Exit, Failure};
 use crate::listing::{self, Listing};
-use crate::output::{Output, report};
+use crate::output::{Output, one_line, report};
 use crate::{human, name};
+
+const CREATED: &str = "created";
 
 pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), Failure> {
     match secret {
@@ -32,7 +34,7 @@ pub async fn secret(client: &Client, out: Output, secret: Secret) -> Result<(), 
                 let failure = Failure::new(Exit::Refused, format!("secret {} already exists", value.name));
                 return Err(failure.hint("add --replace to overwrite its value, which cannot be undone"));
             }
-            store(client, out, value, force, if exists { "updated" } else { "created" }).await
+            store(client, out, value, force, if exists { "updated" } else { CREATED }).await
         }
         Secret::Set { value, force } => store(client, out, value, force, "updated").await,
         Secret::Ls { all_namespaces } => list(client, out, all_namespaces).await,
@@ -65,14 +67,19 @@ async fn is_of_removed_app(client: &Client, name: &str) -> Result<bool, Failure>
 async fn store(client: &Client, out: Output, value: SecretValue, force: bool, done: &str) -> Result<(), Failure> {
     let SecretValue { name, file } = value;
     let bytes = read(&file)?;
-    let set = match force {
-        true => client.force_set_secret(&name, &bytes).await?.data,
-        false => client.set_secret(&name, &bytes).await?.data,
-    };
+    let SecretChange { set, remarks, .. } = client.change_secret(&name, &bytes, force).await?.data;
     report(match set.changed {
         true => format!("{done} secret {name}"),
         false => format!("secret {name} is unchanged"),
     });
+
+    match remarks {
+        Some(remarks) => remarks.iter().for_each(|remark| report(one_line(remark))),
+        None if set.changed && done != CREATED => {
+            report("running tasks keep the old value until `rialto restart APP`; this peer cannot list them");
+        }
+        None => {}
+    }
     out.data(&set, String::new)
 }
 

@@ -1,9 +1,9 @@
 //! The calls for secrets.
 
 use hyper::Method;
-use rialto_protocol::api::{Envelope, OutdatedSecrets, SecretBody, SecretSet, Secrets};
+use rialto_protocol::api::{Envelope, OutdatedSecrets, SecretBody, SecretChange, SecretSet, Secrets};
 
-use super::escaped;
+use super::{Query, escaped};
 use crate::session::REPOSITORY_TIME;
 use crate::transport::Call;
 use crate::{Client, Error};
@@ -20,6 +20,14 @@ impl Client {
         // The peer tries a secret of backups on their repositories.
         let call = Call::with(Method::PUT, format!("/v1/secrets/{}", escaped(name)), &body);
         self.call_json(call.waiting(REPOSITORY_TIME)).await
+    }
+
+    /// Like [`Client::set_secret`], and reports the tasks that keep an old value. With `force`, it sets even a value that
+    /// cuts backups off.
+    pub async fn change_secret(&self, name: &str, value: &[u8], force: bool) -> Result<Envelope<SecretChange>, Error> {
+        let mut query = Query::new(format!("/v1/secrets/{}", escaped(name)));
+        query.add("force", force.then_some("true"));
+        self.call_json(Call::with(Method::PUT, query.0, &SecretBody::of(value)).waiting(REPOSITORY_TIME)).await
     }
 
     /// Reports whether setting a secret to this value would change it (`POST /v1/secrets/{name}/compare`).

@@ -3,11 +3,14 @@
 use axum::Json;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rialto_node_base::background::spawn_blocking;
 use rialto_node_workers::Scoped;
 use rialto_node_workers::volume_backups::trial;
-use rialto_protocol::api::{Envelope, OutdatedSecrets, SecretBody, SecretSet, Secrets};
+use rialto_protocol::api::{Envelope, OutdatedSecrets, SecretBody, SecretChange, SecretSet, Secrets};
 use rialto_protocol::model::namespace::qualify;
 use rialto_protocol::model::volume::{SECRET_BYTES_MAX, whole_name_fault};
+use rialto_protocol::model::{AppSpec, secret_env};
+use rialto_protocol::view::SecretHolders;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -33,15 +36,60 @@ pub async fn set(
     Segment(name): Segment,
     Options(ForceOptions { force }): Options<ForceOptions>,
     extract::Json(body): extract::Json<SecretBody>,
-) -> Result<Json<Envelope<SecretSet>>, Problem> {
+) -> Result<Json<Envelope<SecretChange>>, Problem> {
     let stored = stored_name(&api, &name)?;
     let value = value_of(&body)?;
     super::routing::passwords::check_secret(&api, &name, &value).await?;
+    check_variable(&api, &name, &value).await?;
     if !force {
         trial::check_change(&Scoped::new(&api.context, api.namespace()), &name, &value).await?;
     }
     let changed = api.secrets.put_as(api.caller.scope.clone(), stored, Some(value)).await?;
-    api.answer_with(SecretSet { name, changed }).await
+
+    // A repeated request changes nothing, but the answer to the first one may have been lost.
+    let secret = name.clone();
+    let holders = api.read(move |view| match changed {
+        true => view.secret_holders(&[secret], |_, _| false),
+        false => view.earlier_secret_holders(&secret),
+    });
+    let remarks = describe(&api, holders.await?).await;
+    api.answer_with(SecretChange::new(SecretSet { name, changed }, remarks)).await
+}
+
+/// Refuses a value with which the next task of a service could not start.
+async fn check_variable(api: &Shared, name: &str, value: &[u8]) -> Result<(), Problem> {
+    if secret_env::value_of(value).is_some() {
+        return Ok(());
+    }
+    let secret = name.to_string();
+    match api.read(move |view| view.variable_from_secret(&secret)).await? {
+        Some(variable) => Err(Problem::invalid(secret_env::nul_fault(name, &variable)).at("value")),
+        None => Ok(()),
+    }
+}
+
+/// Refuses the secrets of a deploy if one of the app's variables cannot hold its value.
+pub(super) fn check_variables(app: &str, spec: &AppSpec, secrets: &[(String, Vec<u8>)]) -> Result<(), Problem> {
+    for (name, _) in secrets.iter().filter(|(_, value)| secret_env::value_of(value).is_none()) {
+        let mut variables = spec.services.values().flat_map(|service| service.container.secret_variables());
+        if let Some(variable) = variables.find(|variable| variable.secret.of(app) == *name) {
+            return Err(Problem::invalid(secret_env::nul_fault(name, variable.name)).at("secrets"));
+        }
+    }
+    Ok(())
+}
+
+/// The remarks about the tasks that hold an old value. `None` if the peer is shutting down.
+pub(super) async fn describe(api: &Shared, holders: SecretHolders) -> Option<Vec<String>> {
+    if !holders.needs_history() {
+        return Some(holders.remarks());
+    }
+    let permit = api.pools.histories.take(api.namespace()).await;
+    let remarks = spawn_blocking(move || {
+        let _permit = permit;
+        holders.remarks()
+    });
+    remarks.await.ok()
 }
 
 /// Reports whether setting this value would change the secret.

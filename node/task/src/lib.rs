@@ -12,6 +12,7 @@
 //! | `log_file` | The log format |
 //! | `forwarding` | Keeps the log of a removed task until it is forwarded |
 //! | `mounts`, `volumes` | Bind mounts, volumes and files; the volume store |
+//! | `secret_variables` | The variables that come from secrets |
 //! | `presence`, `anonymous` | Detects missing volumes; keeps the anonymous volumes of replicas |
 //! | `block` | Tells block volumes from plain ones |
 //! | `caches` | Keeps and evicts the caches of tasks |
@@ -45,6 +46,7 @@ pub mod outputs;
 pub mod passwd;
 pub mod presence;
 pub mod reservation;
+pub mod secret_variables;
 pub mod snapshots;
 pub mod start_gate;
 pub mod transfer;

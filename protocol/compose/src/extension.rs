@@ -192,6 +192,10 @@ fn read_options(reader: &mut Reader, level: &mut BTreeMap<&'static str, Entry>, 
         }
     }
 
+    if let Some(entry) = level.remove("secret_env") {
+        super::secret_env::read(reader, entry.value, &join(path, "secret_env"), service);
+    }
+
     if let Some(entry) = level.remove("output_dir") {
         let mut options = service.container.options().clone();
         let read = |text: &str| Ok::<String, String>(text.into());

@@ -61,6 +61,7 @@ mod replicas;
 mod rollout;
 mod routes;
 mod schedule;
+mod secret_env;
 mod secrets;
 mod service;
 mod shell_words;

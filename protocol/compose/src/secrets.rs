@@ -201,6 +201,11 @@ pub fn of_service(reader: &mut Reader, node: Node, path: &str, kind: Kind) -> Ve
     files
 }
 
+/// The mount of a secret in the short syntax.
+pub fn usual_file(name: &str, content: Content) -> FileMount {
+    FileMount { path: target(Kind::Secret, name, None), content, uid: 0, gid: 0, mode: MODE }
+}
+
 fn target(kind: Kind, name: &str, wanted: Option<&str>) -> String {
     match (kind, wanted.unwrap_or(name)) {
         (_, path) if path.starts_with('/') => path.into(),

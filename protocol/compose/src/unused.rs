@@ -55,6 +55,9 @@ fn used(root: &mut Node, section: &str) -> BTreeSet<String> {
             _ => {}
         });
     }
+    if section == "secrets" {
+        each(root, "services.*.x-rialto.secret_env.*", &mut |name| names.extend(name.scalar().map(String::from)));
+    }
     names
 }
 

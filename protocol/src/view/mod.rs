@@ -94,6 +94,7 @@ mod runs;
 mod samples;
 mod schedules;
 mod screening;
+mod secret_holders;
 mod settings;
 mod shares;
 mod shipped;
@@ -159,6 +160,7 @@ pub use retry::RetrySelection;
 pub use routes::{Availability, RouteBackend, RouteEntry};
 #[doc(hidden)]
 pub use screening::Screened;
+pub use secret_holders::SecretHolders;
 pub use shares::NamespaceShare;
 pub use shipped::{Retention, ShippedVersion};
 pub use subnets::SubnetUsage;

@@ -15,6 +15,7 @@ mod protection;
 mod replicas;
 mod routes;
 mod schema;
+mod secret_env;
 mod servers;
 mod sidecars;
 mod syntax;

@@ -1,4 +1,4 @@
-//! Tests that a deploy restarts exactly the services whose secrets have changed.
+//! Tests that a deploy restarts exactly the services whose secrets have changed, and which tasks hold an old value.
 
 use rialto_protocol::base::ids::{ChangeId, KeyId};
 use rialto_protocol::event::Request;
@@ -55,4 +55,45 @@ fn a_revision_without_versions_restarts_only_for_a_later_secret() {
     assert_eq!([deploy(&mut cluster), deploy(&mut cluster)], [[2, 1]; 2]);
     set_secret(&mut cluster);
     assert_eq!([deploy(&mut cluster), deploy(&mut cluster)], [[4, 1]; 2]);
+}
+
+#[test]
+fn the_holders_of_an_old_value_are_named_only_as_far_as_they_are_known() {
+    let mut cluster = TestCluster::new(3, 3);
+    set_secret(&mut cluster);
+    deploy(&mut cluster);
+    let holders = |cluster: &TestCluster, at| cluster.view(at).secret_holders(&["token".into()], |_, _| false);
+    let earlier_holders = |cluster: &TestCluster| cluster.view(0).earlier_secret_holders("token").remarks();
+    assert!(earlier_holders(&cluster).is_empty());
+
+    set_secret(&mut cluster);
+    let cure = "renew them with `rialto restart shop.web`";
+    assert_eq!(holders(&cluster, 0).remarks(), [format!("shop.web.1, shop.web.2 still have their old value; {cure}")]);
+    assert_eq!(earlier_holders(&cluster), [format!("shop.web.1, shop.web.2 may still have an old value; {cure}")]);
+    assert!(cluster.view(0).secret_holders(&["token".into()], |app, _| app == "shop").remarks().is_empty());
+
+    // Nothing is known about the tasks of a machine that is cut off.
+    let has_web =
+        |machine: &usize| cluster.containers(*machine, "shop").iter().any(|one| one.spec.task.service == "web");
+    let lost = (0..3).find(has_web).unwrap();
+    let other = (lost + 1) % 3;
+    cluster.cut_off(lost);
+    cluster.wait("the doubt", 60_000, |cluster| holders(cluster, other).remarks().concat().contains("is unreachable)"));
+}
+
+#[test]
+fn a_task_of_an_earlier_revision_holds_the_secrets_of_that_revision() {
+    let mut cluster = TestCluster::new(4, 3);
+    set_secret(&mut cluster);
+    deploy(&mut cluster);
+
+    // The canary drops the secret, and the other task stays as it is.
+    let mut web = service(2, 100);
+    web.rollout.canary = 1;
+    cluster.deploy("shop", vec![("web", web)]);
+    cluster.run(20_000);
+    set_secret(&mut cluster);
+
+    let remarks = cluster.view(0).secret_holders(&["token".into()], |_, _| false).remarks();
+    assert!(matches!(&remarks[..], [remark] if remark.contains("still has its old value")), "{remarks:?}");
 }

@@ -21,7 +21,7 @@ use crate::Shared;
 use crate::compose::Received;
 use crate::http::error::Problem;
 use crate::http::extract::{self, BODY_BYTES_MAX, NoOptions, Options, Segment};
-use crate::secrets::{stored_name, value_of};
+use crate::secrets::{check_variables, describe, stored_name, value_of};
 
 /// The maximum number of secrets of one deploy.
 const SECRETS_MAX: usize = 4_096;
@@ -184,6 +184,7 @@ pub(super) async fn commit(
     services: Vec<String>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
     crate::routing::certificates::check_secrets(&api, &app, &spec, &secrets).await?;
+    check_variables(&app, &spec, &secrets)?;
     if secrets.is_empty() {
         return store(&api, change, app, spec, services).await;
     }
@@ -198,13 +199,28 @@ pub(super) async fn commit(
         };
         match &mut result {
             Ok(answer) => {
-                answer.0.data.remarks.extend(replaced.iter().map(|one| format!("updated secret {}", one.name)))
+                let remarks = &mut answer.0.data.remarks;
+                remarks.extend(replaced.iter().map(|one| format!("updated secret {}", one.name)));
+                remarks.extend(other_holders(&api, app, services, &replaced).await.unwrap_or_default());
             }
             Err(_) => restore(&api, replaced).await,
         }
         result
     };
     background::spawn(work.in_current_span()).await.map_err(|_| Problem::going_down())?
+}
+
+/// The remarks about the tasks that keep an old value of a replaced secret, because the deploy leaves them alone.
+async fn other_holders(api: &Shared, app: String, services: Vec<String>, replaced: &[Replaced]) -> Option<Vec<String>> {
+    if replaced.is_empty() {
+        return None;
+    }
+    let secrets: Vec<String> = replaced.iter().map(|one| one.name.clone()).collect();
+    let is_deployed = move |of: &str, service: &str| {
+        of == app && (services.is_empty() || services.iter().any(|name| name == service))
+    };
+    let holders = api.read(move |view| view.secret_holders(&secrets, is_deployed)).await.ok()?;
+    describe(api, holders).await
 }
 
 async fn store(

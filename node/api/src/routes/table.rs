@@ -558,8 +558,10 @@ fn secret_routes() -> Section {
     let introduction = "No response contains the value of a secret.";
     let routes = vec![
         get("/v1/secrets", VIEWER, secrets::list).about("List the secrets."),
-        put("/v1/secrets/{name}", DEPLOYER, secrets::set)
-            .about("Set a secret. A new value for a secret of backups must open their repositories."),
+        put("/v1/secrets/{name}", DEPLOYER, secrets::set).about(
+            "Set a secret. `remarks` names the tasks that keep an old value. A new value for a secret of backups \
+                 must open their repositories.",
+        ),
         delete("/v1/secrets/{name}", DEPLOYER, secrets::remove)
             .about("Remove a secret, unless it has the password of backups."),
         post("/v1/secrets/{name}/compare", DEPLOYER, secrets::compare).for_peers().about(

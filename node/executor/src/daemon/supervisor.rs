@@ -285,6 +285,7 @@ impl Supervisor {
             let secrets = self.config.provisions.secrets.as_ref().ok_or_else(none)?;
             files.insert(number, secrets.unseal(&stored).await.map_err(|reason| format!("secret {name}: {reason}"))?);
         }
+        rialto_node_task::secret_variables::check(spec, &files)?;
         Ok(files)
     }
 

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
 use libcontainer::oci_spec::runtime as oci;
@@ -15,6 +16,7 @@ use rialto_data::api::session::{Exec, FRAME_BYTES_MAX, Failed, Frame};
 use rialto_node_base::sys::process::{Pidfd, reap};
 use rialto_node_task::control::PROXY_VARIABLES;
 use rialto_node_task::passwd;
+use rialto_node_task::secret_variables::SecretVariables;
 
 use super::frames::{Connection, Received};
 use super::join::{self, Program};
@@ -81,13 +83,9 @@ fn program(entered: &Entered, exec: &Exec, spec: &oci::Spec) -> Result<Program, 
     }
     let own =
         spec.process().as_ref().ok_or_else(|| invalid("the container's OCI configuration has no process".into()))?;
-    let name_of = |line: &String| line.split('=').next().unwrap_or_default().to_owned();
-    let given: Vec<String> = proxy_variables().into_iter().chain(exec.environment.iter().cloned()).collect();
-    let added: Vec<String> = given.iter().map(name_of).collect();
-    let mut environment: Vec<String> =
-        own.env().iter().flatten().filter(|line| !added.contains(&name_of(line))).cloned().collect();
-    environment.extend(given);
-    if exec.terminal.is_some() && !environment.iter().any(|line| line.starts_with("TERM=")) {
+    let secrets = entered.secret_variables(spec).map_err(broken("cannot read the variables from secrets"))?;
+    let mut environment = environment(own, secrets, exec);
+    if exec.terminal.is_some() && !environment.iter().any(|line| line.starts_with(b"TERM=")) {
         environment.push("TERM=xterm".into());
     }
     let user = match &exec.user {
@@ -98,9 +96,9 @@ fn program(entered: &Entered, exec: &Exec, spec: &oci::Spec) -> Result<Program, 
             groups: own.user().additional_gids().clone().unwrap_or_default(),
         },
     };
-    if !environment.iter().any(|line| line.starts_with("HOME=")) {
+    if !environment.iter().any(|line| line.starts_with(b"HOME=")) {
         let home = passwd::home_of(format!("/proc/{}/root", entered.init).as_ref(), user.uid);
-        environment.push(format!("HOME={}", home.as_deref().unwrap_or("/")));
+        environment.push(format!("HOME={}", home.as_deref().unwrap_or("/")).into());
     }
     let working_dir = exec.working_dir.clone().unwrap_or_else(|| own.cwd().display().to_string());
     let none = || File::open("/dev/null").map(OwnedFd::from).map_err(broken("/dev/null"));
@@ -115,6 +113,22 @@ fn program(entered: &Entered, exec: &Exec, spec: &oci::Spec) -> Result<Program, 
         terminal,
         has_reaper: false,
     })
+}
+
+/// The variables of a command, as `NAME=VALUE`. Those of its session override those from secrets, which override those
+/// of the container.
+fn environment(container: &oci::Process, secrets: SecretVariables, exec: &Exec) -> Vec<Vec<u8>> {
+    let of_secrets = secrets.0.iter().map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
+    let of_session = proxy_variables().into_iter().chain(exec.environment.iter().cloned()).map(String::into_bytes);
+    let name_of = |line: &[u8]| line.split(|byte| *byte == b'=').next().unwrap_or_default().to_vec();
+
+    let mut lines: Vec<Vec<u8>> = container.env().iter().flatten().map(|line| line.clone().into_bytes()).collect();
+    for added in [of_secrets.collect::<Vec<_>>(), of_session.collect()] {
+        let names: Vec<Vec<u8>> = added.iter().map(|line| name_of(line)).collect();
+        lines.retain(|line| !names.contains(&name_of(line)));
+        lines.extend(added);
+    }
+    lines
 }
 
 /// The HTTP proxy, if the daemon has given one to this session. Programs differ in the case of the names that they read.

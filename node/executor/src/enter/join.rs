@@ -3,9 +3,10 @@
 //! The process joins the container's cgroups and namespaces. Its child then takes on the restrictions of the
 //! container's first process: user, resource limits, capabilities and seccomp filter.
 
-use std::ffi::CString;
+use std::ffi::{CString, OsStr};
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 
 use libcontainer::capabilities;
 use libcontainer::oci_spec::runtime as oci;
@@ -27,7 +28,8 @@ use crate::oci::{apparmor, spec};
 /// The program to run.
 pub struct Program {
     pub arguments: Vec<String>,
-    pub environment: Vec<String>,
+    /// `NAME=VALUE`. A value from a secret need not be UTF-8.
+    pub environment: Vec<Vec<u8>>,
     pub working_dir: String,
     pub user: User,
     /// Standard input, output and error.
@@ -120,15 +122,12 @@ fn become_program(program: &Program, spec: &oci::Spec, error_pipe: &OwnedFd, is_
             if program.has_reaper {
                 reaper::fork_reaper();
             }
-            let as_c = |words: &[String]| {
-                words.iter().map(|word| CString::new(word.as_str())).collect::<Result<Vec<_>, _>>().unwrap_or_default()
-            };
             let (words, environment) = (as_c(&program.arguments), as_c(&program.environment));
             let name = words.first().cloned().unwrap_or_default();
             // Search the `PATH` of the program's own environment.
-            let path = program.environment.iter().find_map(|line| line.strip_prefix("PATH="));
+            let path = program.environment.iter().find_map(|line| line.strip_prefix(b"PATH="));
             // SAFETY: the process has one thread.
-            unsafe { std::env::set_var("PATH", path.unwrap_or("/usr/local/bin:/usr/bin:/bin")) };
+            unsafe { std::env::set_var("PATH", OsStr::from_bytes(path.unwrap_or(b"/usr/local/bin:/usr/bin:/bin"))) };
             match execvpe(&name, &words, &environment) {
                 Err(Errno::ENOENT | Errno::ENOTDIR) => (127, format!("{}: not found", program.arguments[0])),
                 Err(errno) => (126, format!("{}: {}", program.arguments[0], errno.desc().to_lowercase())),
@@ -137,6 +136,10 @@ fn become_program(program: &Program, spec: &oci::Spec, error_pipe: &OwnedFd, is_
     };
     let _ = write_all(error_pipe, why.as_bytes());
     code
+}
+
+fn as_c(words: &[impl AsRef<[u8]>]) -> Vec<CString> {
+    words.iter().map(|word| CString::new(word.as_ref())).collect::<Result<_, _>>().unwrap_or_default()
 }
 
 fn bind(program: &Program, spec: &oci::Spec, is_build: bool) -> io::Result<()> {

@@ -30,14 +30,16 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::process::exit;
 
+use libcontainer::oci_spec::runtime as oci;
 use nix::libc;
 use nix::unistd::setsid;
 use rialto_data::api::ErrorCode;
 use rialto_data::api::session::{Failed, Frame, Open};
-use rialto_node_base::sys::process::{Pidfd, boot_id};
+use rialto_node_base::sys::process::{Pidfd, Process, boot_id};
 use rialto_node_task::control::CHECK_FLAG;
 use rialto_node_task::dir::{Plan, ShimInfo, TaskDir};
 use rialto_node_task::passwd::User;
+use rialto_node_task::secret_variables::{self, SecretVariables};
 use rialto_node_task::userns;
 use rialto_node_task::volumes::{SNAPSHOT_FLAG, VOLUME_FLAG};
 
@@ -50,6 +52,7 @@ struct Entered {
     plan: Plan,
     init: i32,
     pidfd: Pidfd,
+    shim: Process,
 }
 
 /// Serves one session and exits. `args` are the arguments after `enter`, normally the task's directory.
@@ -116,17 +119,33 @@ fn serve(dir: &TaskDir, is_check: bool, connection: &mut Connection) -> Result<i
 impl Entered {
     fn find(dir: &TaskDir) -> Result<Self, Failed> {
         let gone = |_| failed(ErrorCode::Conflict, "the task is not running");
-        let ShimInfo { boot_id: boot, init, .. } = dir.read_shim_info().map_err(gone)?;
+        let ShimInfo { boot_id: boot, init, shim, .. } = dir.read_shim_info().map_err(gone)?;
         let same_boot = boot_id().is_ok_and(|now| now == boot);
         let init = init.filter(|_| same_boot && dir.read_exit().is_err());
         let pidfd = init.and_then(|init| init.open()).ok_or_else(|| gone(io::ErrorKind::NotFound.into()))?;
         let plan = dir.read_plan().map_err(gone)?;
-        Ok(Self { dir: dir.clone(), plan, init: init.map_or(0, |init| init.pid), pidfd })
+        Ok(Self { dir: dir.clone(), plan, init: init.map_or(0, |init| init.pid), pidfd, shim })
     }
 
     /// Opens the container's root directory as its first process sees it.
     fn root(&self) -> io::Result<File> {
-        let root = File::open(format!("/proc/{}/root", self.init))?;
+        self.root_of(self.init)
+    }
+
+    /// Reads the variables that the container's first process has got from secrets.
+    fn secret_variables(&self, spec: &oci::Spec) -> io::Result<SecretVariables> {
+        if self.plan.container.options().secret_env.is_empty() {
+            return Ok(SecretVariables::default());
+        }
+
+        // A shim may choose another staging directory than that of the plan. The container's root is directly in it.
+        let bench = spec.root().as_ref().and_then(|root| root.path().parent()).ok_or(io::ErrorKind::InvalidData)?;
+        secret_variables::read(&self.plan, &self.root_of(self.shim.pid)?, bench)
+    }
+
+    /// Opens the root directory of the container's first process, or of the shim, with which that process dies.
+    fn root_of(&self, pid: i32) -> io::Result<File> {
+        let root = File::open(format!("/proc/{pid}/root"))?;
         // If the container is still running now, the PID cannot have been reused before the open.
         match self.pidfd.wait(0) {
             true => Err(io::Error::new(io::ErrorKind::NotFound, "the task has ended")),

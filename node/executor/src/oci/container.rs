@@ -21,6 +21,7 @@ use rialto_node_task::dir::{Plan, TaskDir};
 use rialto_node_task::limits::{PERIOD_US, cpu_quota_us, cpu_shares, cpu_weight};
 use rialto_node_task::mounts::{Mounted, PreparedMounts};
 use rialto_node_task::passwd::User;
+use rialto_node_task::secret_variables;
 use rialto_node_task::userns::Users;
 
 use super::compiled_profile::Filters;
@@ -136,6 +137,7 @@ pub fn create(
         release: wait.map(Arc::new),
         working_dir,
         stderr: own_stderr,
+        secret_variables: secret_variables::read(plan, &fs::File::open("/")?, &plan.bench)?,
     };
     let builder = ContainerBuilder::new(plan.claim.clone(), SyscallType::default())
         .with_root_path(plan.bench.join("state"))

@@ -11,6 +11,7 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocmask};
 use nix::unistd::{chdir, dup2_stderr, execvp};
+use rialto_node_task::secret_variables::SecretVariables;
 
 use super::init;
 use super::unknown_calls::Filter;
@@ -37,6 +38,8 @@ pub struct Program {
     pub working_dir: Option<PathBuf>,
     /// The task's standard error, if descriptor 2 belongs to the hooks until they have run.
     pub stderr: Option<Arc<OwnedFd>>,
+    /// The variables that the library must not see, because it stores its configuration and passes it to hooks.
+    pub secret_variables: SecretVariables,
 }
 
 impl Program {
@@ -111,6 +114,10 @@ impl workload::Executor for Program {
         }
         if self.init {
             init::fork_init();
+        }
+        for (name, value) in &self.secret_variables.0 {
+            // SAFETY: the process has one thread.
+            unsafe { std::env::set_var(name, value) };
         }
         let errno = match as_c {
             Ok(words) if !words.is_empty() => execvp(&words[0], &words).err().unwrap_or(Errno::EINVAL),

@@ -49,6 +49,8 @@ pub(crate) use volume_lock::{bar_starts, reading};
 
 /// The size limit of the secrets that a shim reads.
 const SECRETS_BYTES_MAX: u64 = 16 << 20;
+/// The directory of the config and secret files in the staging directory.
+const FILES: &str = "files";
 
 /// A host file or directory to mount in a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -293,10 +295,14 @@ fn place_filesystems(plan: &Plan, user: &User, places: &Path) -> io::Result<Vec<
     Ok(mounts)
 }
 
+/// The path of a config or secret file in the staging directory `bench`. `number` is the file's index.
+pub(crate) fn staged_file(bench: &Path, number: usize) -> PathBuf {
+    bench.join(FILES).join(number.to_string())
+}
+
 /// Writes the config and secret files to the staging tmpfs. `secrets` is keyed by file index.
 fn write_files(plan: &Plan, mut secrets: BTreeMap<usize, Vec<u8>>) -> io::Result<Vec<Mounted>> {
-    let dir = plan.bench.join("files");
-    fs::create_dir_all(&dir)?;
+    fs::create_dir_all(plan.bench.join(FILES))?;
 
     let mut mounts = Vec::new();
     for (number, FileMount { path, content, uid, gid, mode }) in plan.container.mounts.files.iter().enumerate() {
@@ -310,7 +316,7 @@ fn write_files(plan: &Plan, mut secrets: BTreeMap<usize, Vec<u8>>) -> io::Result
             }
         };
 
-        let from = dir.join(number.to_string());
+        let from = staged_file(&plan.bench, number);
         let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&from)?;
         file.write_all(&bytes)?;
 

@@ -328,6 +328,11 @@ pub const EXTENSION: Level = Level {
         supported("keeps_machine", Switch, "a machine pool does not move the tasks in order to shrink"),
         supported("follow_image", Text, "how often to look for a new digest of the image's tag, such as `5m`"),
         supported("user_namespace", Switch, "root in the task is an unprivileged user of the machine"),
+        supported(
+            "secret_env",
+            Named(&Text),
+            "`VARIABLE: SECRET` gives a variable [the value of a secret](../apps/files-and-secrets.md#a-secret-as-an-environment-variable)",
+        ),
         supported("output_dir", Text, "the directory of a job's results, which `rialto job fetch` downloads"),
         supported("accept", Words, "kinds of findings that `rialto check` does not report for the service"),
         supported("ordered", Switch, "a new replica starts only when the one before it is healthy"),

@@ -138,6 +138,10 @@ fn check_service(service: &ServiceSpec) -> Result<(), Fault> {
             return fault(&format!(".environment.{}", short(key)), message.into());
         }
     }
+    if let Some(name) = service.overridden_secret_variable() {
+        let message = "the variable comes from a secret, so it cannot have a plain value too";
+        return fault(&format!(".environment.{}", short(name)), message.into());
+    }
     check_ports(&service.ports)?;
     check_constraints(&service.constraints)?;
     check_reservations(&service.reservations)?;

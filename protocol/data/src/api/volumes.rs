@@ -143,6 +143,25 @@ pub struct SecretSet {
     pub changed: bool,
 }
 
+/// The response to setting a secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SecretChange {
+    #[serde(flatten)]
+    pub set: SecretSet,
+    /// For each service whose tasks have or may have an old value, a message that names them and says how to renew them.
+    /// A peer that cannot tell leaves the field out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remarks: Option<Vec<String>>,
+}
+
+impl SecretChange {
+    #[doc(hidden)]
+    pub fn new(set: SecretSet, remarks: Option<Vec<String>>) -> Self {
+        Self { set, remarks }
+    }
+}
+
 /// The response of `GET /v1/apps/{app}/secrets`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Build)]
 #[non_exhaustive]

@@ -308,6 +308,9 @@ impl Container {
         if let Some(message) = self.output_fault() {
             return fault("network.task.output_dir", message);
         }
+        if let Some(message) = self.secret_env_fault() {
+            return fault("network.task.secret_env", message);
+        }
         for tmpfs in &self.tmpfs {
             if let Some(message) = path_fault(&tmpfs.path) {
                 return fault("tmpfs", message);

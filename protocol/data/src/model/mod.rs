@@ -5,7 +5,7 @@
 //! - Actual state: [`machine`], [`listeners`], [`proxy`], [`tls`], [`hardware`], [`task`] and [`event_log`].
 //! - What a machine has shown that it cannot do: `fitness`.
 //! - Resources: [`resources`], [`gpus`], [`network`], [`ports`], [`volume`], [`filesystem`],
-//!   [`host_namespace`], [`images`], [`shipped`] and [`secret`].
+//!   [`host_namespace`], [`images`], [`shipped`] and [`secret`]. Secrets as variables: `secret_env`.
 //! - Tenancy: [`namespace`], [`policy`], [`access`], [`pool`] and [`disk_use`].
 //! - Whether a machine could bind a published port: `port_report`.
 //! - Docker compatibility: [`metadata`] and `docker_socket`.
@@ -126,6 +126,8 @@ pub mod sample;
 mod scaling;
 pub mod schedule;
 pub mod secret;
+#[doc(hidden)]
+pub mod secret_env;
 mod selection;
 mod server;
 pub mod setting;

@@ -188,6 +188,9 @@ pub struct TaskOptions {
     /// working directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub output_dir: Option<String>,
+    /// The variables that take their values from secrets. Each names the path of a secret in `mounts.files`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub secret_env: BTreeMap<String, String>,
     /// Marks the task in which a peer runs restic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupTask>,

@@ -88,6 +88,8 @@ const FEATURES: &[Row] = {
         (PROTOCOL_V6, Flag("an output directory", |one| one.container.options().output_dir.is_some()), None),
         (PROTOCOL_V6, Flag("depending on a scheduled job", |one| one.first_step().is_some()), None),
         (PROTOCOL_V6, Flag("accepting no_rollback", |one| one.accepts("no_rollback")), None),
+        (PROTOCOL_V6, Flag("x-rialto.secret_env", |one| !one.container.options().secret_env.is_empty()), None),
+        (PROTOCOL_V6, Flag("accepting plain_password", |one| one.accepts("plain_password")), None),
         (PROTOCOL_V6, Flag("x-rialto.ends_with", ServiceSpec::ends_with_first), None),
         (PROTOCOL_V6, Flag("accepting unflushed_writes", accepts_unflushed_writes), None),
         (PROTOCOL_V6, Flag("max_unavailable with restart: no or on-failure", has_budget_and_may_end), None),

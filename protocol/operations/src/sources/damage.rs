@@ -74,6 +74,9 @@ pub fn damage(
 /// with files that the repository may lack.
 fn blanked(old: &ServiceSpec, new: &ServiceSpec, reading: &Reading, is_first: bool) -> Option<String> {
     for (name, value) in old.environment.iter().filter(|(_, value)| !value.is_empty()) {
+        if new.container.options().secret_env.contains_key(name) {
+            continue;
+        }
         let is_open = reading.open_variables.contains(name);
         let is_lost = match new.environment.get(name).filter(|value| !value.is_empty()) {
             None => is_open || is_first,
@@ -117,6 +120,19 @@ mod tests {
             ..ServiceSpec::default()
         };
         AppSpec { services: [("db".into(), db)].into(), single_run: false }
+    }
+
+    #[test]
+    fn a_variable_that_moves_to_a_secret_is_not_lost() {
+        let (now, mut then) = (app(Some("hunter2"), "serve"), app(None, "serve"));
+        let container = &mut then.services.get_mut("db").unwrap().container;
+        let mut options = container.options().clone();
+        options.secret_env.insert("KEY".into(), "/run/secrets/key".into());
+        container.set_options(options);
+
+        let variables = ["KEY".to_string()].into();
+        let reading = Reading { file: "f".into(), open_variables: variables, unset_variables: Default::default() };
+        assert_eq!(blanked(&now.services["db"], &then.services["db"], &reading, true), None);
     }
 
     #[test]

@@ -75,7 +75,9 @@ services:
           cpus: 0.25
           memory: 100000001
           generic_resources: [discrete_resource_spec: { kind: licence, value: 2 }]
-    x-rialto: { priority: -5, api: viewer, canary: 1, drain: 0s, lost_after: 1m, disk: 2g, apart_from: [db] }
+    x-rialto:
+      { priority: -5, api: viewer, canary: 1, drain: 0s, lost_after: 1m, disk: 2g, apart_from: [db],
+        secret_env: { db.password: password, KEY: shared } }
   db:
     image: postgres
     networks: [back]

@@ -74,6 +74,9 @@ pub fn write(file: &mut File, keys: &mut Value, service: &ServiceSpec) {
     }
     put(keys, "configs", configs);
     put(keys, "secrets", secrets);
+    for variable in container.secret_variables() {
+        keys["x-rialto"]["secret_env"][variable.name] = json!(declare_secret(file, variable.secret));
+    }
 }
 
 /// Writes the copies, snapshots and backups of a volume into its declaration.

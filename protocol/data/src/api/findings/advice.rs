@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::flushing::{Flushing, flushing};
+use super::passwords::plain_passwords;
 use super::stores::{Place, is_of_machine, local_data, stores};
 use super::{Finding, Severity};
 use crate::api::listed;
@@ -197,6 +198,7 @@ fn of_service(spec: &AppSpec, name: &str, volumes: &Volumes<'_>, known: &Knowled
     if let Some(places) = local_data(service, &[]) {
         all.push((Finding::LOCAL_DATA, format!("{name} uses {places}, which no other machine is known to have")));
     }
+    all.extend(plain_passwords(name, service).map(|text| (Finding::PLAIN_PASSWORD, text)));
     if spec.is_job(name) || service.schedule.is_some() {
         return all;
     }

@@ -87,6 +87,8 @@ kinds! {
         "use only a route, and publish the port at 127.0.0.1 at most; `rialto check --patch --host NAME` adds a route";
     NO_ROLLBACK = "no_rollback", Warning, None,
         "set `deploy.update_config.failure_action: rollback`; `rialto check --patch` writes it";
+    PLAIN_PASSWORD = "plain_password", Warning, None,
+        "take each from a secret with `x-rialto: {secret_env: {VARIABLE: SECRET}}`; the app's history keeps the old value";
     NO_NOTIFICATION = "no_notification", Warning, None, "add a target with `rialto notify create ops --webhook URL`";
     NO_HEARTBEAT = "no_heartbeat", Warning, None, "run `rialto notify create pulse --cluster --heartbeat URL`";
     MACHINE_UNFIT = "machine_unfit", Serious, Some(25), "run `rialto doctor` on the machine";
@@ -105,6 +107,7 @@ pub const ACCEPTED_BY_SERVICES: &[&str] = &[
     Finding::NO_RESERVATION,
     Finding::NO_ROLLBACK,
     Finding::PINNED,
+    Finding::PLAIN_PASSWORD,
     Finding::REPLICAS_TOGETHER,
 ];
 pub const ACCEPTED_BY_VOLUMES: &[&str] = &[Finding::BACKUP_MISSING, Finding::SINGLE_COPY, Finding::UNFLUSHED_WRITES];

@@ -3,10 +3,12 @@
 //!
 //! `kinds` has what all findings of one kind share. `advice` finds the weaknesses of an app's definition.
 //! `stores` lists the places of a service's data, and `flushing` knows which programs flush their writes.
+//! `passwords` recognises the passwords among its variables.
 
 mod advice;
 mod flushing;
 mod kinds;
+mod passwords;
 mod stores;
 
 use std::collections::{BTreeMap, BTreeSet};

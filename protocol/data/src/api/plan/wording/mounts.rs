@@ -43,6 +43,10 @@ pub(super) fn list(all: &mut Settings, service: &ServiceSpec) {
     }
     tmpfs(all, &service.container);
     mounts.files.iter().for_each(|one| file(all, one));
+    for (variable, path) in &service.container.options().secret_env {
+        let secret = service.container.secret_at(path).map_or(path.as_str(), |(_, secret)| secret.name());
+        all.set(format!("x-rialto.secret_env.{variable}"), secret);
+    }
 }
 
 fn short(source: &str, target: &str, read_only: bool) -> String {
