@@ -305,6 +305,9 @@ impl Service<'_> {
             .all(|entry| entry.claim.state == ClaimState::Exited && entry.claim.exit_code == Some(0))
         {
             format!("{task} keeps exiting with code 0: it ended {times} times")
+        } else if last.claim.state == ClaimState::Failed && last.claim.started_at.is_none() {
+            // Its program has not run, as when a secret is missing.
+            format!("{task} cannot start{}", detail(last.claim.reason.as_deref()))
         } else {
             let why = detail(last.claim.reason.as_deref());
             format!("{task} keeps crashing: it ended {times} times; last state: {}{why}", wording::state(&last.claim))

@@ -162,6 +162,17 @@ fn three_exits_since_the_change_fail_it() {
 }
 
 #[test]
+fn a_task_that_never_starts_has_not_crashed() {
+    let (mut scene, timers) = (Scene::new(Restart::Always), &mut Timers::default());
+    for attempt in 1..=3 {
+        let claim = scene.set(attempt, 2, ClaimState::Failed, None);
+        claim.started_at = None;
+        claim.reason = Some("secret key: the secret is not set".into());
+    }
+    assert_eq!(scene.end(1, timers).reason.unwrap(), "shop.web.1 cannot start: secret key: the secret is not set");
+}
+
+#[test]
 fn a_task_that_stays_unhealthy_fails_the_change() {
     let (mut scene, timers) = (Scene::new(Restart::Always), &mut Timers::default());
     scene.set(1, 2, ClaimState::Running, None).health = Health::Unhealthy;
