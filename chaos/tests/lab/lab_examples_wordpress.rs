@@ -47,9 +47,12 @@ fn wait_until_safe(machine: &Machine) {
     let is_safe = || {
         sleep(Duration::from_secs(3));
         let checked = run_within(&mut machine.cli_command(&["check", "blog"]), PATIENCE).unwrap();
-        (checked.code == 0 && checked.stdout == "0 serious findings, 0 warnings\n").then_some(()).ok_or(checked.stdout)
+        // The plain Compose file has the database's password in the environment of both services.
+        let has_only_passwords = checked.stdout.matches("warning  plain_password").count() == 2
+            && checked.stdout.ends_with("\n0 serious findings, 2 warnings\n");
+        (checked.code == 0 && has_only_passwords).then_some(()).ok_or(checked.stdout)
     };
-    until("no finding", PATIENCE, is_safe).unwrap();
+    until("no other finding", PATIENCE, is_safe).unwrap();
 }
 
 fn follow_readme(lab: &Lab, target: &str, webhook: &str) {
