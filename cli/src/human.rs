@@ -42,6 +42,16 @@ pub fn seconds(seconds: u64) -> String {
     }
 }
 
+/// Formats a timeout exactly: `0.5 s`, `300 s`.
+pub fn timeout(timeout: Duration) -> String {
+    format!("{} s", decimal(timeout.as_millis() as u64, 3))
+}
+
+/// Formats a code of the API, such as `no_reservation`, as words.
+pub fn words(code: &str) -> String {
+    code.replace('_', " ")
+}
+
 /// Formats a time of the API as all tables and text views show it: RFC 3339 in UTC, to the second. [`moment`] parses
 /// that. Text that is not a time is returned as it is.
 pub fn time(at: &str) -> String {

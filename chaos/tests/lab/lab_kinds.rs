@@ -73,7 +73,7 @@ fn timed_an_update_under_load_fails_no_request_and_a_bad_update_is_rolled_back()
     // The new version cannot run. The steward rolls it back and logs the reason.
     let before = lab.machine(0).ps().unwrap();
     deploy(3, "exit 3");
-    status("done (back)");
+    status("rolled back");
     let rows = lab.machine(0).ps_until("four again", TIMEOUT, |rows| exactly(rows, "shop", 4)).unwrap().0;
     let claims = |rows: &[TaskRow]| live(rows, "shop").iter().filter_map(|row| row.claim.clone()).collect::<Vec<_>>();
     let kept = claims(&rows).iter().filter(|claim| claims(&before).contains(claim)).count();

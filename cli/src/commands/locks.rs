@@ -117,9 +117,9 @@ fn queue_shown(queue: &LockQueue) -> String {
     let row = |place: &LockEntry, part: &str| {
         vec![part.to_owned(), place.session.clone(), place.token.to_string(), place.value.clone(), left(place)]
     };
-    let holder = queue.holder.iter().map(|place| row(place, "holds"));
-    let rows: Vec<Vec<String>> = holder.chain(queue.waiting.iter().map(|place| row(place, "waits"))).collect();
-    table::table(&["PART", "SESSION", "TOKEN", "VALUE", "LEFT"], &["VALUE"], &rows)
+    let holder = queue.holder.iter().map(|place| row(place, "holding"));
+    let rows: Vec<Vec<String>> = holder.chain(queue.waiting.iter().map(|place| row(place, "waiting"))).collect();
+    table::table(&["STATE", "SESSION", "TOKEN", "VALUE", "LEFT"], &["VALUE"], &rows)
 }
 
 #[derive(Serialize)]
@@ -153,13 +153,13 @@ fn store(group: &api::Locks) -> String {
 }
 
 fn voters_shown(group: &api::Locks) -> String {
-    let row = |name: &String, votes: &str| {
-        let leads = if group.leader.as_ref() == Some(name) { "leads" } else { "" };
-        vec![name.clone(), votes.to_owned(), leads.to_owned()]
+    let row = |name: &String, role: &str| {
+        let leader = if group.leader.as_ref() == Some(name) { ", leader" } else { "" };
+        vec![name.clone(), format!("{role}{leader}")]
     };
-    let voters = group.voters.iter().map(|name| row(name, "votes"));
-    let rows: Vec<Vec<String>> = voters.chain(group.learners.iter().map(|name| row(name, "learns"))).collect();
-    table::table(&["MACHINE", "PART", ""], &[], &rows)
+    let voters = group.voters.iter().map(|name| row(name, "voter"));
+    let others = group.learners.iter().map(|name| row(name, "has a copy, but no vote"));
+    table::table(&["MACHINE", "ROLE"], &[], &voters.chain(others).collect::<Vec<_>>())
 }
 
 #[cfg(test)]
@@ -178,7 +178,7 @@ mod tests {
         let (holder, waiting) = (Some(place("1f", 4, Some(9_001))), vec![place("2a", 7, None)]);
         let queue = LockQueue { name: "nightly".into(), holder, waiting };
         let shown = queue_shown(&queue);
-        assert_eq!(shown, "PART   SESSION  TOKEN  LEFT\nholds  1f       4      10s\nwaits  2a       7\n");
+        assert_eq!(shown, "STATE    SESSION  TOKEN  LEFT\nholding  1f       4      10s\nwaiting  2a       7\n");
         let mut queues = Listing::default();
         queues.add(None, vec![queue], cells);
         let shown = listed(&queues);
@@ -200,7 +200,7 @@ mod tests {
         };
         let text = shown(&group);
         assert!(text.starts_with("locks are available\n3 voters, leader m1 (term 3, epoch 1)\n1 key"), "{text}");
-        assert!(voters_shown(&group).contains("leads"));
+        assert!(voters_shown(&group).contains("voter, leader"));
         let lost = api::Locks { leader: None, quorum: false, ..group };
         assert!(shown(&lost).contains("locks are unavailable"));
         assert!(remembered(&lost).contains("last knew of m1, m2, m3\nthis peer's copy of the lock store has 1 key"));

@@ -109,10 +109,7 @@ fn named<'a>(history: &'a TypedHistory, to: &str) -> Result<&'a str, Failure> {
         (Some(revision), 1) => Ok(revision),
         (None, _) => {
             let failure = Failure::new(Exit::NotFound, format!("{app} has no revision {to}"));
-            Err(failure.hint(format!(
-                "list the revisions with `rialto history --all {app}`; the column SPEC of `rialto rollout status {app}` \
-                 shows hashes of a service's settings, which are not revisions"
-            )))
+            Err(failure.hint(format!("list the revisions with `rialto history --all {app}`")))
         }
         _ => {
             let all = rialto_protocol::api::listed(meant.iter().map(ToString::to_string));
@@ -203,9 +200,9 @@ mod tests {
     }
 
     #[test]
-    fn the_error_for_an_unknown_revision_tells_it_from_a_hash_of_rollout_status() {
+    fn the_error_for_an_unknown_revision_says_where_they_are_listed() {
         let hint = named(&history("1a", 0, false), "ff112233").unwrap_err().hint.unwrap();
-        assert!(hint.contains("`rialto history --all shop`") && hint.contains("column SPEC"), "{hint}");
+        assert!(hint.contains("`rialto history --all shop`"), "{hint}");
     }
 
     #[test]

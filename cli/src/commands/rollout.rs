@@ -46,26 +46,35 @@ async fn show(client: &Client, out: Output, status: &RolloutStatus) -> Result<()
     out.data(&rows, || table(&rows))
 }
 
-/// `SPEC` has hashes of a service's settings. The revisions that `history` lists and `rollback` takes belong to the app.
-const HEADER: [&str; 6] = ["SERVICE", "STATE", "CHANGED", "FAILED", "SPEC", "REASON"];
+/// The hashes `from` and `to` are left to the JSON. No command takes them, and they look like the app's revisions.
+const HEADER: [&str; 5] = ["SERVICE", "STATE", "UPDATED", "FAILED", "REASON"];
 
 fn table(rows: &[RolloutRow]) -> String {
     if rows.is_empty() {
         return String::new();
     }
     let cells = |row: &RolloutRow| {
-        let state = if row.back { format!("{} (back)", row.phase) } else { row.phase.clone() };
-        let short = |revision: &str| revision.get(..8).unwrap_or(revision).to_string();
         vec![
             row.service.clone(),
-            state,
+            state(row).into(),
             format!("{}/{}", row.updated, row.total),
             row.failed.to_string(),
-            format!("{} → {}", short(&row.from), short(&row.to)),
             row.reason.clone().unwrap_or_default(),
         ]
     };
     table::table(&HEADER, &[], &rows.iter().map(cells).collect::<Vec<_>>())
+}
+
+fn state(row: &RolloutRow) -> &str {
+    match (row.phase.as_str(), row.back) {
+        ("going", false) => "in progress",
+        ("going", true) | ("reverting", _) => "rolling back",
+        ("canary", _) => "awaiting promotion",
+        ("paused", true) => "rollback paused",
+        ("failed", true) => "rollback failed",
+        ("done", true) => "rolled back",
+        (phase, _) => phase,
+    }
 }
 
 /// Splits `APP` or `APP.SERVICE`.
@@ -93,8 +102,14 @@ mod tests {
             to: "ff112233445566aa".into(),
             reason: Some("1 of 6 tasks failed".into()),
         };
+        for (phase, back, shown) in
+            [("going", false, "in progress"), ("done", false, "done"), ("done", true, "rolled back")]
+        {
+            assert_eq!(state(&RolloutRow { phase: phase.into(), back, ..row.clone() }), shown);
+        }
+
         let shown = table(&[row]);
-        for word in ["web", "failed (back)", "1/6", "00112233 → ff112233", "1 of 6 tasks failed"] {
+        for word in ["web", "rollback failed", "1/6", "1 of 6 tasks failed"] {
             assert!(shown.contains(word), "{word} in {shown}");
         }
         assert_eq!((parts("shop.web"), parts("shop")), (("shop", Some("web")), ("shop", None)));

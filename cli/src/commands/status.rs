@@ -12,7 +12,7 @@ use super::watch;
 use crate::args;
 use crate::exit::Failure;
 use crate::output::Output;
-use crate::table;
+use crate::{human, table};
 
 /// The most backups of volumes that are listed, and the most drills.
 const BACKUPS_MAX: usize = 20;
@@ -76,13 +76,33 @@ fn shown(answer: &Envelope<TypedStatus>, forecast: Option<&StandingForecast>) ->
         Some(hold) if hold.index == index => ("holding back", hold.detail.clone()),
         _ => ("warning", warning.clone()),
     }));
-    // Messages to a machine that is down are dropped, which is no refusal. The JSON and the metrics count them.
-    let refused = status.refused.iter().filter(|(what, _)| *what != "mesh_dropped");
-    let refused: Vec<String> = refused.map(|(what, count)| format!("{what} {count}")).collect();
+    let refused: Vec<String> = status.refused.iter().filter_map(|(kind, count)| refusals(kind, *count)).collect();
     if !refused.is_empty() {
         pairs.push(("refused", refused.join(", ")));
     }
     table::pairs(&pairs)
+}
+
+/// Describes one counter of rejected input. The JSON and the metrics have them all.
+fn refusals(kind: &str, count: u64) -> Option<String> {
+    let (noun, fault) = match kind {
+        // These count what this peer could not send to one that was down or starting, which is no refusal.
+        "mesh_dropped" | "mesh_unsupported" => return None,
+        "signature" => ("message", "with a wrong signature"),
+        "malformed" | "unreadable" | "mesh_malformed" => ("message", "with unreadable contents"),
+        "unadmitted" => ("message", "from an unknown machine"),
+        "inapplicable" => ("change", "that did not fit the app"),
+        "overflow" => ("message", "for a full queue"),
+        "over_budget" => ("message", "from a machine that wrote too fast"),
+        "usurped" => ("message", "from a machine that does not manage the app"),
+        "mesh_unknown" => ("message", "from a newer version"),
+        "mesh_strangers" => ("connection", "without an invitation"),
+        "mesh_hello_refused" => ("connection", "with an invalid invitation"),
+        "mesh_handshakes_failed" => ("connection", "with a failed handshake"),
+        "mesh_streams_refused" => ("request", "beyond the limit for one machine"),
+        _ => return Some(format!("{} ({})", human::count(count, "message"), human::words(kind))),
+    };
+    Some(format!("{} {fault}", human::count(count, noun)))
 }
 
 #[cfg(test)]
@@ -107,7 +127,12 @@ mod tests {
                 "holding back 4 replacements for 44 s: sees 1 of 3; `rialto machine unfreeze` goes now".into(),
                 "DNS: 127.0.0.1:7453 is taken".into(),
             ],
-            refused: BTreeMap::from([("signature".into(), 2), ("malformed".into(), 1), ("mesh_dropped".into(), 111)]),
+            refused: BTreeMap::from([
+                ("signature".into(), 2),
+                ("malformed".into(), 1),
+                ("mesh_dropped".into(), 111),
+                ("mesh_unsupported".into(), 3),
+            ]),
             subnet: Some("10.208.4.0/22".into()),
             links: vec![LinkRow {
                 machine: "m2".into(),

@@ -86,7 +86,7 @@ fn a_service_sleeps_and_wakes_and_a_bad_canary_is_rolled_back() {
     let is_rolled_back = || {
         client.get(other.address(), "http://api.test/")?;
         let status = one.done(&["rollout", "status", "api"]).map_err(|error| error.to_string())?.stdout;
-        if status.contains("5xx") && status.contains("done") { Ok(()) } else { Err(status) }
+        if status.contains("5xx") && status.contains("rolled back") { Ok(()) } else { Err(status) }
     };
     until("the rollback", 4 * TIMEOUT, is_rolled_back).unwrap();
 
