@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use crate::exit::{Exit, Failure};
+use crate::human;
 use crate::output::end_silence;
 
 /// The time after the deadline in which a command may finish its last request and report what it was waiting for.
@@ -31,7 +32,7 @@ impl Deadline {
             biased;
             result = command(&deadline) => result,
             () = deadline.passed() => {
-                let message = format!("timed out after {timeout:?}: the peer has not completed the request");
+                let message = format!("timed out after {}: the peer has not completed the request", human::timeout(timeout));
                 Err(Failure::new(Exit::TimedOut, message).hint("a requested change may still take effect; see `rialto status`"))
             }
         }
@@ -103,7 +104,7 @@ pub async fn follow_within<T>(
 ) -> Result<T, Failure> {
     let Some(timeout) = timeout else { return wait.await };
     tokio::time::timeout(timeout, wait).await.unwrap_or_else(|_| {
-        let failure = Failure::new(Exit::TimedOut, format!("timed out after {timeout:?}"));
+        let failure = Failure::new(Exit::TimedOut, format!("timed out after {}", human::timeout(timeout)));
         Err(failure.hint(format!("the work continues; `{command}` shows its state")))
     })
 }

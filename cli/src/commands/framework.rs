@@ -87,7 +87,7 @@ fn details(framework: &FrameworkDetail) -> String {
     let mut sections = vec![table::pairs(&pairs)];
     if !summary.groups.is_empty() {
         let rows: Vec<Vec<String>> = summary.groups.iter().map(group_row).collect();
-        sections.push(table::table(&["GROUP", "IMAGE", "WANT", "ACTIVE", "PENDING", "GANG"], &["GANG"], &rows));
+        sections.push(table::table(&["GROUP", "IMAGE", "WANTED", "ACTIVE", "PENDING", "GANG"], &["GANG"], &rows));
     }
     if !tasks.is_empty() {
         let rows: Vec<Vec<String>> = tasks.iter().take(TASKS_SHOWN_MAX).map(task_row).collect();

@@ -12,12 +12,19 @@ use crate::output::{report, silence};
 
 /// The longest time for which a command that waits prints nothing.
 pub const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// What a command waits for if it knows nothing more precise.
+const UNKNOWN: &str = "the cluster";
 
-static AWAITED: Mutex<Option<String>> = Mutex::new(None);
+/// What the command waits for, and since when. Earlier steps, such as builds, do not count towards that time.
+static AWAITED: Mutex<Option<(String, Instant)>> = Mutex::new(None);
 
 /// Names what the command waits for, if it knows.
 pub fn set_awaited(what: Option<String>) {
-    *AWAITED.lock().unwrap_or_else(PoisonError::into_inner) = what;
+    let what = what.unwrap_or_else(|| UNKNOWN.into());
+    let mut awaited = AWAITED.lock().unwrap_or_else(PoisonError::into_inner);
+    if awaited.as_ref().is_none_or(|(earlier, _)| *earlier != what) {
+        *awaited = Some((what, Instant::now()));
+    }
 }
 
 /// Whether silence means that a command waits. Others stream, or run a program, for as long as the user wants.
@@ -55,8 +62,8 @@ async fn remind() -> Infallible {
             Some(rest) => sleep(rest).await,
             None => {
                 let awaited = AWAITED.lock().unwrap_or_else(PoisonError::into_inner).clone();
-                let awaited = awaited.as_deref().unwrap_or("the cluster");
-                report(format!("still waiting for {awaited} after {} s", began.elapsed().as_secs()));
+                let (awaited, since) = awaited.unwrap_or_else(|| (UNKNOWN.into(), began));
+                report(format!("still waiting for {awaited} after {} s", since.elapsed().as_secs()));
             }
         }
     }

@@ -123,7 +123,7 @@ async fn follow(client: &Client, out: Output, mut row: SourceRow, wait: &SourceW
             shown.clone_from(&row.head);
         }
         if began.elapsed() >= wait.timeout {
-            let message = format!("source {name} is still {} after {:?}", row.state.word(), wait.timeout);
+            let message = format!("source {name} is still {} after {}", row.state.word(), human::timeout(wait.timeout));
             let hint = format!("it continues; see `rialto source inspect {name}` and `rialto ps {name}`");
             return Err(Failure::new(Exit::TimedOut, message).hint(hint));
         }

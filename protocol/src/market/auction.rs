@@ -362,7 +362,7 @@ pub fn decide<'a>(
     awards
 }
 
-/// Summarizes the decline reasons, most frequent first, as in `2 × full: memory_bytes`.
+/// Summarizes the decline reasons, most frequent first, as in `2 × full: memory`.
 pub fn summary(declines: &BTreeMap<PeerId, DeclineReason>) -> Vec<String> {
     let mut counts: BTreeMap<&DeclineReason, u32> = BTreeMap::new();
     for reason in declines.values() {

@@ -49,8 +49,11 @@ pub async fn add(client: &Client, out: Output, add: &AddMachine) -> Result<(), F
         report(format!("the upgrade key is in {file} on {destination}"));
     }
     let machine = timeout(add.timeout, wait_until_up(client, destination, &id)).await.map_err(|_| {
-        Failure::new(Exit::TimedOut, format!("{destination} is admitted, but is not up after {:?}", add.timeout))
-            .hint("see `journalctl -u rialtod` there, and check that the machines reach each other on TCP 7400")
+        Failure::new(
+            Exit::TimedOut,
+            format!("{destination} is admitted, but is not up after {}", crate::human::timeout(add.timeout)),
+        )
+        .hint("see `journalctl -u rialtod` there, and check that the machines reach each other on TCP 7400")
     })??;
     report(format!("{destination} is a member of the cluster, with the name {}", machine.name));
     if let Some(reason) = &machine.reason {

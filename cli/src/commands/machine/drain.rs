@@ -159,7 +159,11 @@ async fn follow(
             return Err(failure(Exit::Failed, text));
         }
         if is_late {
-            let text = format!("the drain of {machine} has not ended after {limit:?}: {}", state.remaining.join("; "));
+            let text = format!(
+                "the drain of {machine} has not ended after {}: {}",
+                human::timeout(limit),
+                state.remaining.join("; ")
+            );
             return Err(failure(Exit::TimedOut, text));
         }
         if shown.elapsed() > PROGRESS_INTERVAL {

@@ -7,6 +7,7 @@
 use serde_json::Value;
 
 use super::plan::{FieldChange, Plan, WordedPlan, conflict_changes};
+use crate::model::backup_target::Target;
 
 const MASK: &str = "********";
 /// A name that contains one of these names a credential.
@@ -86,8 +87,21 @@ impl WordedPlan {
 
 fn mask_change(change: &mut FieldChange) {
     for value in [&mut change.before, &mut change.after].into_iter().flatten() {
-        *value = mask(variable_in(&change.field), value);
+        let shown = mask(variable_in(&change.field), value);
+        if shown != *value {
+            *value = closed(shown);
+        }
     }
+}
+
+/// Adds the end of a string or a list of strings, which the mask has hidden.
+fn closed(masked: String) -> String {
+    let end = match masked.as_bytes() {
+        [b'"', ..] => "\"",
+        [b'[', b'"', ..] => "\"]",
+        _ => "",
+    };
+    masked + end
 }
 
 /// Drops the start of a path that leads to a variable.
@@ -141,10 +155,19 @@ fn mask_text(field: &str, value: &str) -> String {
     if field.strip_prefix("environment.").is_some_and(|name| names_credential(name, value)) {
         return MASK.into();
     }
+    // `sftp:USER@HOST:PATH` looks like a password, but a valid target has none.
+    if is_backup_target(field, value) {
+        return value.into();
+    }
     match [url_password(value), first_credential(value)].into_iter().flatten().min() {
         Some(start) => format!("{}{MASK}", value[..start].strip_suffix("\\").unwrap_or(&value[..start])),
         None => value.into(),
     }
+}
+
+fn is_backup_target(field: &str, value: &str) -> bool {
+    let is_setting = field.ends_with("backup.to") && !field.starts_with("environment.");
+    is_setting && Target::parse(value.trim_matches('"')).is_ok()
 }
 
 /// Whether a variable, flag or setting called `name` holds a credential. `value` is the text after the name.
@@ -249,6 +272,22 @@ mod tests {
             (r#""-----BEGIN RSA PRIVATE KEY-----\nMII""#, r#"""#),
         ] {
             assert_eq!(mask("environment.SETTING", value), format!("{shown}{MASK}"));
+        }
+    }
+
+    #[test]
+    fn a_masked_value_of_a_plan_keeps_its_closing_quote() {
+        for (field, value, shown) in [
+            ("environment.URL", r#""postgres://app:hunter2@db""#, r#""postgres://app:********""#),
+            ("command", r#"["redis-cli","-a","hunter2"]"#, r#"["redis-cli","-a","********"]"#),
+            ("environment.PASSWORD", r#""hunter2""#, MASK),
+            ("x-rialto.backup.to", r#""sftp:u@nas:/srv""#, r#""sftp:u@nas:/srv""#),
+            ("x-rialto.backup.to", r#""sftp://u:hunter2@nas/srv""#, r#""sftp://u:********""#),
+            ("environment.backup.to", r#""sftp:hunter2@db:22""#, r#""sftp:********""#),
+        ] {
+            let mut change = FieldChange { field: field.into(), before: None, after: Some(value.into()) };
+            mask_change(&mut change);
+            assert_eq!(change.after.as_deref(), Some(shown));
         }
     }
 

@@ -11,7 +11,7 @@ use rialto_protocol::model::setting::{Topic, VALUE_BYTES_MAX};
 use rialto_protocol::view::Trouble;
 use serde::{Deserialize, Serialize};
 
-use super::message::{recovery, shortened};
+use super::message::{IsMember, recovery, shortened};
 use super::{NotifyEvent, NotifyState, Target, digest};
 
 /// The number of finished incidents that a journal remembers.
@@ -192,11 +192,12 @@ impl Journal {
     }
 
     /// Ends an open incident.
-    pub fn close(&mut self, key: u64, now: u64, is_forecast_off: bool) {
+    pub fn close(&mut self, key: u64, now: u64, is_forecast_off: bool, is_member: IsMember<'_>) {
         let Some(entry) = self.entries.get_mut(&key) else { return };
         let is_known = entry.is_sent || entry.step > 0;
         if let Some(detail) = &mut entry.detail {
-            let (text, was) = (recovery(&detail.kind, &detail.subject, is_forecast_off), &detail.text);
+            let text = recovery(&detail.kind, &detail.subject, is_forecast_off, is_member);
+            let was = &detail.text;
             detail.text = shortened(&if is_known { text } else { format!("{text} (before: {was})") }, TEXT_BYTES_MAX);
         }
         (entry.is_open, entry.is_sent, entry.step) = (false, false, u32::MAX);

@@ -142,9 +142,15 @@ fn lines(events: &[NotifyEvent]) -> Vec<String> {
     events.iter().map(|event| format!("{}{}", indent(event), event.line())).collect()
 }
 
+/// Whether a member of the cluster has this name.
+pub(super) type IsMember<'a> = &'a dyn Fn(&str) -> bool;
+
 /// The text of a recovery. It also holds if the subject was removed.
-pub(super) fn recovery(kind: &str, subject: &str, is_forecast_off: bool) -> String {
+pub(super) fn recovery(kind: &str, subject: &str, is_forecast_off: bool, is_member: IsMember<'_>) -> String {
     match kind {
+        Trouble::MACHINE_DOWN | Trouble::MACHINE_UNFIT | Trouble::DISK_FILLING if !is_member(subject) => {
+            format!("machine {subject} was removed from the cluster")
+        }
         Trouble::MACHINE_DOWN => format!("machine {subject} is no longer down"),
         Trouble::MACHINE_UNFIT => format!("machine {subject} is no longer unfit for tasks"),
         Trouble::DISK_FILLING => format!("the disk of {subject} is no longer short of space"),
@@ -169,7 +175,7 @@ pub(super) fn recovery(kind: &str, subject: &str, is_forecast_off: bool) -> Stri
         Trouble::FORECAST if is_forecast_off => "forecast: it is off, so its risks may remain".into(),
         Trouble::FORECAST => "forecast: survives the loss of any one machine".into(),
         OVERFLOW => "all incidents are reported one by one again".into(),
-        _ => format!("{kind} of {subject} has ended"),
+        _ => format!("the incident \"{}\" of {subject} has ended", kind.replace('_', " ")),
     }
 }
 

@@ -162,7 +162,12 @@ impl Watch {
             return None;
         }
         let heartbeat_ms = target.value.heartbeat_ms;
-        let entries = if heartbeat_ms.is_some() { Vec::new() } else { sender.step(&mut self.journal, troubles, now) };
+        let is_member = |name: &str| {
+            let (up, down) = view.members_by_state();
+            up.iter().chain(&down).any(|peer| view.name_of(peer) == name)
+        };
+        let entries =
+            if heartbeat_ms.is_some() { Vec::new() } else { sender.step(&mut self.journal, troubles, now, &is_member) };
         let events: Vec<_> = entries.iter().filter_map(|(key, entry)| self.journal.event(*key, entry)).collect();
         self.is_delivering =
             !events.is_empty() || heartbeat_ms.is_some_and(|ms| sender.is_beat_due(&self.journal, ms, now));

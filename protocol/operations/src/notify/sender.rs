@@ -8,6 +8,7 @@ use rialto_protocol::view::Trouble;
 
 use super::digest;
 use super::journal::{Entry, Journal};
+use super::message::IsMember;
 use super::survey::{OVERFLOW, Troubles, cause_of, key_of};
 
 /// How long a recovery must last to be an event, in ms. A new sender waits as long for its peers' records.
@@ -72,9 +73,15 @@ impl Sender {
     }
 
     /// Records the events that are due, and returns the entries to deliver now.
-    pub fn step(&mut self, journal: &mut Journal, troubles: &Troubles, now: Moment) -> Vec<(u64, Entry)> {
+    pub fn step(
+        &mut self,
+        journal: &mut Journal,
+        troubles: &Troubles,
+        now: Moment,
+        is_member: IsMember<'_>,
+    ) -> Vec<(u64, Entry)> {
         let troubles = within_limits(journal, troubles);
-        self.record(journal, &troubles, now);
+        self.record(journal, &troubles, now, is_member);
         if self.attempt.0 != journal.last.number {
             self.attempt = (journal.last.number, now.ms);
         }
@@ -137,7 +144,7 @@ impl Sender {
         self.onsets.get(&key).is_some_and(|times| times.len() >= RELAPSES_MIN)
     }
 
-    fn record(&mut self, journal: &mut Journal, troubles: &Troubles, now: Moment) {
+    fn record(&mut self, journal: &mut Journal, troubles: &Troubles, now: Moment, is_member: IsMember<'_>) {
         let mut due = self.due_times(journal, troubles, now.ms);
         let caused = due.keys().filter_map(|key| Some((*key, cause_of(troubles.get(key)?, troubles)?)));
         let caused: Vec<(u64, u64)> = caused.collect();
@@ -159,7 +166,7 @@ impl Sender {
         for &key in due.keys() {
             self.pending.remove(&key);
             let Some(mut trouble) = troubles.get(&key).cloned() else {
-                journal.close(key, now.wall, now.is_forecast_off);
+                journal.close(key, now.wall, now.is_forecast_off, is_member);
                 continue;
             };
             let is_doubtful = now.is_minority

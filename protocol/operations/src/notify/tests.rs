@@ -36,7 +36,7 @@ impl Bench {
         let mut messages = Vec::new();
         for _ in 0..seconds / 2 {
             (self.now.ms, self.now.wall) = (self.now.ms + 2_000, self.now.wall + 2_000);
-            let entries = self.sender.step(&mut self.journal, &troubles, self.now);
+            let entries = self.sender.step(&mut self.journal, &troubles, self.now, &|name| name != "removed");
             if !entries.is_empty() {
                 messages.push(entries.iter().filter_map(|(key, entry)| self.journal.event(*key, entry)).collect());
                 self.journal.attempted(&entries, (!self.is_reachable).then(|| "refused".into()), self.now.wall);
@@ -184,6 +184,15 @@ fn a_target_that_was_unreachable_learns_of_an_incident_that_has_ended() {
     let events = bench.run(300, &[]).concat();
     assert_eq!((events.len(), &*events[0].text), (1, "machine m1 is no longer down (before: machine m1 is down)"));
     assert_eq!(bench.journal.last.error, None);
+}
+
+#[test]
+fn a_removed_machine_is_not_reported_as_recovered() {
+    let mut bench = Bench::new();
+    bench.run(60, &[down("removed")]);
+
+    let events = bench.run(60, &[]).concat();
+    assert_eq!(events[0].line(), "Resolved: machine removed was removed from the cluster");
 }
 
 #[test]
