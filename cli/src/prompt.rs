@@ -16,17 +16,19 @@ pub fn is_interactive() -> bool {
 ///
 /// The user declined.
 pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
-    if yes || !is_interactive() {
+    if yes || !is_interactive() || ask(question)? {
         return Ok(());
     }
+    Err(Failure::new(Exit::Failed, "cancelled; nothing was changed"))
+}
+
+/// Asks a question whose default answer is no. The caller has checked [`is_interactive`].
+pub fn ask(question: &str) -> io::Result<bool> {
     let mut err = io::stderr().lock();
     write!(err, "{} [y/N] ", printable(question))?;
     err.flush()?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;
     end_silence();
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::new(Exit::Failed, "cancelled; nothing was changed")),
-    }
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }

@@ -225,6 +225,13 @@ pub enum ClientRequest {
         app: String,
         change: RestoreChange,
     },
+    /// Like [`Request::Depart`], but the machine's tokens whose records this peer holds stay valid. The reply is
+    /// [`crate::effect::Reply::Done`].
+    DepartKeepingTokens {
+        user: String,
+        peer: PeerId,
+        force: bool,
+    },
 }
 
 /// The change of a [`ClientRequest::Restore`].

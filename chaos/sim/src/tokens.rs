@@ -1,6 +1,6 @@
 //! The token phase of a run: users create and revoke tokens while partitions and restarts come and go. At the end, a
 //! machine that has signed and revoked tokens is removed, in most runs as if its key had been stolen. In some
-//! it is retired as a pool does it, and its tokens stay valid.
+//! it is retired as a pool does it, or removed with its tokens kept, and they stay valid.
 
 use rialto_protocol::api::TokenBody;
 use rialto_protocol::base::ids::{PeerId, TokenId};
@@ -29,6 +29,8 @@ struct Phase<'a> {
     oracle: TokenOracle,
     /// Whether a machine whose key was not stolen is retired.
     retires: bool,
+    /// Whether a user's removal that keeps the tokens takes the place of the retirement.
+    keeps: bool,
 }
 
 fn operator() -> Authority {
@@ -40,13 +42,24 @@ impl World {
     /// [`World::promises`].
     pub fn exercise_tokens(&mut self, seed: u64, members: Vec<usize>) {
         let retires = self.plant.is_none() && self.earlier.is_empty() && SimRng::new(seed, "retirement").chance(0.6);
-        Phase { world: self, rng: SimRng::new(seed, "tokens"), members, oracle: TokenOracle::default(), retires }.run();
+        let keeps = SimRng::new(seed, "kept tokens").chance(0.5);
+        let rng = SimRng::new(seed, "tokens");
+        Phase { world: self, rng, members, oracle: TokenOracle::default(), retires, keeps }.run();
     }
 
     /// Lets the machine `at` retire `peer`, and runs until it responds. Returns `None` if it does not within ten seconds.
     pub fn retire_machine(&mut self, at: usize, peer: PeerId) -> Option<Result<Reply, RequestError>> {
+        self.call_client(at, ClientRequest::Retire { peer })
+    }
+
+    /// Like [`World::retire_machine`], for a user's removal that keeps the tokens.
+    pub fn remove_keeping_tokens(&mut self, at: usize, peer: PeerId) -> Option<Result<Reply, RequestError>> {
+        self.call_client(at, ClientRequest::DepartKeepingTokens { user: "operator".into(), peer, force: true })
+    }
+
+    fn call_client(&mut self, at: usize, request: ClientRequest) -> Option<Result<Reply, RequestError>> {
         const TICKET: u64 = u64::MAX - 7;
-        self.submit(at, TICKET, ClientRequest::Retire { peer });
+        self.submit(at, TICKET, request);
         for _ in 0..self.stretched(2_000) {
             if let Some(found) = self.answers.iter().position(|answer| answer.ticket == TICKET) {
                 return self.answers.remove(found).map(|answer| answer.reply);
@@ -111,13 +124,14 @@ impl Phase<'_> {
         self.revoke(leaving, token);
         self.agree();
         let last = trusted.filter(|_| self.rng.chance(0.8));
-        // An adoption covers only the records that have arrived.
+        // An adoption, like a removal that keeps tokens, covers only the records that have arrived.
         let has_records = |world: &World| {
             let view = settles::look(world, staying);
             self.oracle.issued.iter().all(|one| view.is_some_and(|view| view.token(&one.grant.id).is_some()))
         };
         let retires = self.retires && last.is_none() && has_records(self.world);
         let reply = match retires {
+            true if self.keeps => self.world.remove_keeping_tokens(staying, peer),
             true => self.world.retire_machine(staying, peer),
             false => self.world.call(staying, Request::Depart { peer, force: true, last }),
         };

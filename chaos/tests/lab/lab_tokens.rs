@@ -66,3 +66,29 @@ fn a_token_works_at_every_peer_until_it_is_revoked_or_its_signer_is_removed() {
     assert!(removed.stderr.contains("invalidates the tokens that it signed, for ada"), "{removed:?}");
     assert_refused(&with(&viewer, first, &["ps"]), "the machine that signed it was removed");
 }
+
+#[test]
+fn a_removal_can_keep_the_tokens_of_a_machine_that_then_refuses_changes() {
+    let Some(lab) = cluster_of(2, 2) else { return };
+    let (first, second) = (lab.machine(0), lab.machine(1));
+    let token = second.done(&["token", "create", "--user", "ada", "--cluster-admin"]).unwrap().stdout;
+    let token = token.trim();
+    wait_for("the token's record arrives", first, &["token", "ls"], |text| text.contains("ada"));
+
+    // The user's own token is at stake. The second command stands for one that follows an interruption.
+    for _ in 0..2 {
+        let removed = with(token, first, &["machine", "rm", second.name(), "--force", "--keep-tokens"]).ok().unwrap();
+        assert!(removed.stderr.contains("kept 1 token that it signed, for ada"), "{removed:?}");
+        assert!(!removed.stderr.contains("invalidates"), "{removed:?}");
+    }
+    assert!(with(token, first, &["token", "ls"]).ok().unwrap().stdout.contains("ada"));
+
+    wait_for("the machine knows", second, &["status"], |text| text.contains("was removed from the cluster"));
+    let refused = second.cli(&["namespace", "create", "lost"]).unwrap();
+    assert!(refused.code == 1 && refused.stderr.contains("accepts no changes"), "{refused:?}");
+    let doctor = second.cli(&["doctor"]).unwrap();
+    assert!(doctor.code == 1 && doctor.stdout.contains("was removed from the cluster"), "{doctor:?}");
+
+    first.done(&["token", "revoke", token]).unwrap();
+    assert_refused(&with(token, first, &["ps"]), "the API token was revoked");
+}

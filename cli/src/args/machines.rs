@@ -142,12 +142,13 @@ its tasks, hard limits can be exceeded.")]
 Examples:
   rialto machine rm m2                        # a machine that is down, or drained and stopped
   rialto machine rm 3f9a2c71d0e4              # by ID, if several machines share a name
+  rialto machine rm --keep-tokens m2          # users' tokens that it signed stay valid
   rialto machine rm --force m2                # a machine that is still up
   rialto machine rm --force --last 4711 m2    # its key was stolen after record 4711
 
 The machine's tasks are replaced, and the invitation that it joined with is revoked unless it is
-reusable. The users' tokens that it signed become invalid. If two machines share the name and only
-one is down, that one is removed. With --force, a shared name is rejected.")]
+reusable. The users' tokens that it signed become invalid, unless you keep them. If two machines
+share the name and only one is down, that one is removed. With --force, a shared name is rejected.")]
     Rm {
         /// Name or ID of the machine.
         machine: String,
@@ -161,6 +162,9 @@ one is down, that one is removed. With --force, a shared name is rejected.")]
         /// each machine has written.
         #[arg(long, value_name = "SEQ")]
         last: Option<u64>,
+        /// Keep the users' tokens that the machine has signed and that the cluster knows. It can sign no new ones.
+        #[arg(long, conflicts_with = "last")]
+        keep_tokens: bool,
         /// Do not ask for confirmation.
         #[arg(short, long)]
         yes: bool,

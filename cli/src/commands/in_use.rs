@@ -23,7 +23,7 @@ impl<'a> Removal<'a> {
         Self { kind, name, machine: None, force: false }
     }
 
-    async fn dependents(self, client: &Client) -> Result<Dependents, Failure> {
+    pub async fn dependents(self, client: &Client) -> Result<Dependents, Failure> {
         match client.dependents(self.kind, self.name, self.machine, self.force).await {
             Ok(answer) => Ok(answer.data),
             // A peer of protocol 2 lacks the route. If the object is missing, the removal itself reports that.
@@ -44,19 +44,27 @@ impl<'a> Removal<'a> {
 
     /// Prints the object's users and any other warnings. Returns whether it has users.
     pub async fn warn(self, client: &Client) -> Result<bool, Failure> {
-        let found = self.dependents(client).await?;
+        Ok(self.report(&self.dependents(client).await?))
+    }
+
+    fn report(self, found: &Dependents) -> bool {
         let (kind, name, is_used) = (self.kind.name(), self.name, !found.dependents.is_empty());
         let relation = if self.kind == ObjectKind::App { "shares resources with" } else { "is in use by" };
         let users = is_used.then(|| format!("{kind} {name} {relation} {}", found.names()));
         for warning in users.iter().chain(&found.warnings) {
             report(format!("warning: {}", one_line(warning)));
         }
-        Ok(is_used)
+        is_used
     }
 
     /// Warns, and asks for confirmation if the object has users.
     pub async fn confirm(self, client: &Client, yes: bool) -> Result<(), Failure> {
-        match self.warn(client).await? {
+        self.confirm_with(&self.dependents(client).await?, yes)
+    }
+
+    /// Like [`Removal::confirm`], for a caller that has the object's users already.
+    pub fn confirm_with(self, found: &Dependents, yes: bool) -> Result<(), Failure> {
+        match self.report(found) {
             true => prompt::confirm(&format!("remove {} {} anyway?", self.kind.name(), self.name), yes),
             false => Ok(()),
         }

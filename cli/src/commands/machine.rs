@@ -4,16 +4,16 @@ mod add;
 mod drain;
 mod package;
 mod remote;
+mod rm;
 mod tolerance;
 
 use std::collections::BTreeMap;
 
 use rialto_client::Client;
-use rialto_protocol::api::{MachineLabels, MachineRow, ObjectKind};
+use rialto_protocol::api::{MachineLabels, MachineRow};
 use rialto_protocol::model::constraint::{BUILDAH, NO_BUILDAH};
 use serde::Serialize;
 
-use super::in_use::Removal;
 use crate::args::Machine;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, report};
@@ -70,15 +70,8 @@ pub async fn machine(client: &Client, out: Output, machine: Machine) -> Result<(
         Machine::Drain { machine, move_volumes, force, wait, timeout } => {
             drain::drain(client, out, &machine, move_volumes, force, wait.then_some(timeout)).await
         }
-        Machine::Rm { machine, force, last, yes } => {
-            let removal = Removal { force: force || last.is_some(), ..Removal::of(ObjectKind::Machine, &machine) };
-            removal.confirm(client, yes).await?;
-            let removed = client.remove_machine(&machine, force, last).await?;
-            report(format!("removed {machine} from the cluster"));
-            for id in removed["revoked"].as_array().into_iter().flatten().filter_map(|id| id.as_str()) {
-                report(format!("revoked invitation {id}, which it joined with"));
-            }
-            out.data(&removed, String::new)
+        Machine::Rm { machine, force, last, keep_tokens, yes } => {
+            rm::rm(client, out, &machine, rm::Options { force, last, keep_tokens, yes }).await
         }
         Machine::Confirm { machine } => {
             let confirmed = client.confirm_machine(&machine).await?;

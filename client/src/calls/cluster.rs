@@ -122,6 +122,26 @@ impl Client {
         self.call_json(Call::bare(Method::DELETE, query.0)).await
     }
 
+    /// Like [`Client::remove_machine`], but the machine's tokens that the peer knows stay valid. The field
+    /// `kept_tokens` of the response lists them.
+    pub async fn remove_machine_keeping_tokens(&self, machine: &str, force: bool) -> Result<serde_json::Value, Error> {
+        let mut query = Query::new(format!("/v1/machines/{}", escaped(machine)));
+        query.add("force", force.then_some("true"));
+        query.add("keep_tokens", Some("true"));
+        self.call_json(Call::bare(Method::DELETE, query.0)).await
+    }
+
+    /// Lists what [`Client::remove_machine_keeping_tokens`] affects (`GET /v1/dependents`). Fails if the cluster cannot
+    /// keep the tokens.
+    pub async fn dependents_keeping_tokens(&self, machine: &str, force: bool) -> Result<Envelope<Dependents>, Error> {
+        let mut query = Query::new("/v1/dependents");
+        query.add("kind", Some(ObjectKind::Machine.name()));
+        query.add("name", Some(machine));
+        query.add("force", force.then_some("true"));
+        query.add("keep_tokens", Some("true"));
+        self.call_json(Call::get(query.0)).await
+    }
+
     /// Lists the users of an object (`GET /v1/dependents`). `machine` selects among volumes of one name, and `force`
     /// resolves a machine's name as a forced removal does.
     pub async fn dependents(

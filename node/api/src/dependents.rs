@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::Shared;
-use super::cluster::machines::removal_target;
+use super::cluster::machines::foresee_removal;
 use super::http::error::Problem;
 use super::http::extract::{Options, switch};
 
@@ -26,11 +26,14 @@ pub struct Object {
     /// Selects the object as a forced removal does.
     #[serde(default, deserialize_with = "switch")]
     force: bool,
+    /// For a machine, describes a removal that keeps its tokens. The request fails if the cluster cannot keep them.
+    #[serde(default, deserialize_with = "switch")]
+    keep_tokens: bool,
 }
 
 pub async fn list(
     api: Shared,
-    Options(Object { kind, name, machine, force }): Options<Object>,
+    Options(Object { kind, name, machine, force, keep_tokens }): Options<Object>,
 ) -> Result<Json<Envelope<Dependents>>, Problem> {
     if kind == ObjectKind::Machine && !api.caller.is_cluster_admin {
         return Err(Problem::new(ErrorCode::Denied, "only a cluster administrator can list a machine's dependents"));
@@ -44,7 +47,7 @@ pub async fn list(
             Ok(found)
         }
         ObjectKind::Login => Ok(view.login_dependents(&name)),
-        ObjectKind::Machine => Ok(view.machine_dependents(&removal_target(view, &name, force)?.0)),
+        ObjectKind::Machine => Ok(foresee_removal(view, &name, force, keep_tokens)?.2),
         ObjectKind::Secret if !view.has_secret(&name) => Ok(Dependents::default()),
         ObjectKind::Secret => Ok(of_secret(view, &name)),
         ObjectKind::Volume => {

@@ -6,6 +6,7 @@ use crate::api::{Dependent, Dependents, listed};
 use crate::base::ids::{AppId, PeerId, VolumeId};
 use crate::brain::rules::{self, NamedImage};
 use crate::brain::volumes;
+use crate::effect::RequestError;
 use crate::ledger::Document;
 use crate::ledger::index::images::ImageCopy;
 use crate::membership::State;
@@ -51,7 +52,8 @@ fn secrets_of<'a>(app: &'a str, spec: &'a ServiceSpec) -> impl Iterator<Item = S
 }
 
 fn sorted(dependents: impl Iterator<Item = Dependent>) -> Dependents {
-    build!(Dependents { dependents: dependents.collect::<BTreeSet<_>>().into_iter().collect(), warnings: Vec::new() })
+    let dependents = dependents.collect::<BTreeSet<_>>().into_iter().collect();
+    build!(Dependents { dependents, ..Dependents::default() })
 }
 
 /// An image name without the default tag.
@@ -263,7 +265,23 @@ impl View<'_> {
                 listed(blocked)
             ));
         }
-        build!(Dependents { warnings, ..sorted(found.into_iter()) })
+        let keepable_tokens = self.keepable_tokens(peer).ok().filter(|count| *count > 0);
+        build!(Dependents { warnings, keepable_tokens, ..sorted(found.into_iter()) })
+    }
+
+    /// Like [`View::machine_dependents`], for a removal that keeps the machine's tokens.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster cannot keep them.
+    pub fn machine_dependents_keeping_tokens(&self, peer: &PeerId) -> Result<Dependents, RequestError> {
+        self.keepable_tokens(peer)?;
+
+        let about_tokens = self.token_warning(peer);
+        let mut found = self.machine_dependents(peer);
+        found.warnings.retain(|warning| Some(warning) != about_tokens.as_ref());
+        found.keepable_tokens = None;
+        Ok(found)
     }
 
     /// Whether a member other than `peer` has a copy of a block volume. Any copy keeps the volume from being released.

@@ -8,6 +8,8 @@ use crate::api::{TokenRow, Tokens, WhoAmI, listed};
 use crate::base::ids::{PeerId, TokenId};
 use crate::base::order::OrderBy;
 use crate::base::time::rfc3339;
+use crate::brain::cluster;
+use crate::effect::RequestError;
 use crate::ledger::index::tokens::{RETENTION_MS, TokenRecord};
 use crate::model::token::{Authority, Grant};
 
@@ -58,19 +60,53 @@ impl View<'_> {
         LookupError::only("token", prefix, found.cloned().collect(), |grant: &Grant| grant.id.hex())
     }
 
-    /// A warning about the valid tokens that the removal of a machine invalidates.
+    /// The valid tokens that the removal of a machine has kept, oldest first.
+    pub fn kept_tokens(&self, peer: &PeerId) -> Vec<TokenRow> {
+        let Some(lists) = self.brain.index().tokens.kept.get(peer) else { return Vec::new() };
+        let checker = self.token_checker();
+        let is_kept = |grant: &Grant| lists.values().any(|kept| kept.contains_key(&grant.id));
+
+        let valid = self.token_records().filter(|record| checker.check(&record.grant, 0).is_ok());
+        let mut records: Vec<&TokenRecord> = valid.filter(|record| is_kept(&record.grant)).collect();
+        records.order_by_key(|record| record.created);
+        records.into_iter().map(|record| self.token_row(&checker, record)).collect()
+    }
+
+    /// The number of tokens that the removal of a machine can keep.
+    ///
+    /// # Errors
+    ///
+    /// Fails as a removal that keeps them would.
+    pub fn keepable_tokens(&self, peer: &PeerId) -> Result<u32, RequestError> {
+        Ok(cluster::tokens_to_keep(&self.brain.env, *peer)?.len() as u32)
+    }
+
+    /// A warning about the valid tokens that the removal of a machine invalidates. For a repeated removal, it is about
+    /// those that the first one has kept.
     pub(super) fn token_warning(&self, peer: &PeerId) -> Option<String> {
+        let name = self.name_of(peer);
+        let kept: BTreeSet<String> = self.kept_tokens(peer).into_iter().map(|row| row.user).collect();
+        if !kept.is_empty() {
+            let users = listed(kept);
+            return Some(format!(
+                "an earlier removal of {name} has kept its tokens, for {users}; revoke them with `rialto token rm`"
+            ));
+        }
+
         let checker = self.token_checker();
         let is_lost = |grant: &&Grant| !checker.survives(grant, Some(peer)) && checker.check(grant, 0).is_ok();
         let lost = self.token_records().map(|record| &record.grant).filter(is_lost);
         let users: BTreeSet<String> = lost.map(|grant| grant.user.clone()).collect();
-        (!users.is_empty()).then(|| {
-            format!(
-                "removing {} invalidates the tokens that it signed, for {}; replace them with `rialto token create`",
-                self.name_of(peer),
-                listed(users)
-            )
-        })
+        if users.is_empty() {
+            return None;
+        }
+
+        let offer = if self.keepable_tokens(peer).is_ok() { "keep them with --keep-tokens, or " } else { "" };
+        Some(format!(
+            "removing {name} invalidates the tokens that it signed, for {}; {offer}replace them with `rialto token \
+             create`",
+            listed(users)
+        ))
     }
 
     pub(super) fn token_records(&self) -> impl Iterator<Item = &TokenRecord> {

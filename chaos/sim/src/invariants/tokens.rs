@@ -1,5 +1,5 @@
 //! Once partitions heal, every member refuses a token if it or a token that created it was revoked or was signed by a
-//! removed machine. Every member accepts all other tokens.
+//! machine that was removed without keeping its tokens. Every member accepts all other tokens.
 //!
 //! The oracle uses the acknowledged operations. It reads no record, and ignores the ancestors that a token lists.
 

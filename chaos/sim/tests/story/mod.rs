@@ -40,6 +40,7 @@ mod images;
 mod incidents;
 mod invitations;
 mod job_runs;
+mod kept_tokens;
 mod kinds;
 mod local_data;
 mod local_paths;

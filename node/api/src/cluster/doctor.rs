@@ -15,6 +15,7 @@ use rialto_protocol::view::SubnetUsage;
 
 use super::fitness::Fitness;
 use crate::http::error::Problem;
+use crate::http::membership;
 use crate::{Api, Shared};
 
 /// The paths and addresses of this peer that the doctor endpoint checks.
@@ -38,6 +39,11 @@ const DISK_BYTES_LOW: u64 = 1 << 30;
 const CLOCK_EARLIEST: u64 = 1_735_689_600_000;
 
 pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
+    // The other checks would blame the network, or report that all is well.
+    if let Some(notice) = membership::removal_notice(&api).await {
+        return api.answer_with(Doctor { checks: vec![check("membership", Finding::Failed, notice)] }).await;
+    }
+
     let data = api.here.data.clone();
     let local = spawn_blocking(move || vec![privileges(), kernel(), cgroups(), disk(&data)]);
     let mut checks = local.await.unwrap_or_default();
@@ -56,7 +62,7 @@ pub async fn examine(api: Shared) -> Result<Json<Envelope<Doctor>>, Problem> {
             checks.push(check("executor", Finding::Failed, reason));
         }
         Some(row) => checks.extend(fitness(&api, row.state).await?.checks()),
-        None => checks.push(check("executor", Finding::Warning, "this machine is not in the ledger yet")),
+        None => checks.push(check("executor", Finding::Warning, "this machine has not finished starting")),
     }
     checks.push(match &down[..] {
         [] => check("peers", Finding::Ok, format!("listening on {listen}; no machine is down")),

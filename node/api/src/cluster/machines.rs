@@ -9,7 +9,7 @@ use rialto_node_workers::http::forward::encode;
 use rialto_operations::findings::reported_symptoms;
 use rialto_protocol::api::findings::lines;
 use rialto_protocol::api::{
-    DISK_FAULT, Dependents, DrainReport, Envelope, ErrorCode, MachineRow, Machines, TypedStatus,
+    DISK_FAULT, Dependents, DrainReport, Envelope, ErrorCode, MachineRow, Machines, TokenRow, TypedStatus,
 };
 use rialto_protocol::base::ids::{InvitationId, PeerId};
 use rialto_protocol::effect::RequestError;
@@ -24,6 +24,7 @@ use super::paths::Survey;
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{NoOptions, Options, Segment, switch};
+use crate::http::membership;
 use crate::http::principal::Identity;
 use crate::http::validity::catch_up;
 use crate::volumes::send_bare;
@@ -72,6 +73,7 @@ pub struct DrainOptions {
 
 pub async fn healthz(api: Shared) -> Result<Json<Envelope<Health>>, Problem> {
     let answer = async {
+        membership::require(&api).await?;
         match super::disk::fault(&api).await {
             Some(fault) => Err(Problem::new(ErrorCode::Internal, fault).at(DISK_FAULT)),
             None => api.answer_with(Health { status: "ok".into() }).await,
@@ -91,7 +93,8 @@ pub async fn version(api: Shared) -> Result<Json<Envelope<Version>>, Problem> {
 
 /// The warnings that only this machine knows.
 pub async fn own_warnings(api: &Shared) -> Vec<String> {
-    let mut warnings = super::disk::warnings(api).await;
+    let mut warnings = Vec::from_iter(membership::removal_notice(api).await);
+    warnings.extend(super::disk::warnings(api).await);
     warnings.extend(api.overload_warning());
     // The other warnings of this machine can name objects of any namespace.
     if api.caller.is_cluster_admin {
@@ -213,6 +216,9 @@ pub struct RemoveOptions {
     force: bool,
     /// For a stolen key: the last sequence number whose records stay valid.
     last: Option<u64>,
+    /// Keeps the machine's tokens that this peer knows valid. It excludes `last`.
+    #[serde(default, deserialize_with = "switch")]
+    keep_tokens: bool,
 }
 
 /// The response to removing a machine.
@@ -222,6 +228,9 @@ pub struct Removed {
     pub id: String,
     /// The ids of the invitations that the removal revoked.
     pub revoked: Vec<String>,
+    /// With `keep_tokens`, the machine's tokens that stay valid.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_tokens: Option<Vec<TokenRow>>,
     /// The machine's `dependents` before the removal, and `warnings` about its volumes and surviving invitations.
     #[serde(flatten)]
     pub affected: Dependents,
@@ -230,27 +239,54 @@ pub struct Removed {
 pub async fn remove(
     api: Shared,
     Segment(name): Segment,
-    Options(RemoveOptions { force, last }): Options<RemoveOptions>,
+    Options(RemoveOptions { force, last, keep_tokens }): Options<RemoveOptions>,
 ) -> Result<Json<Envelope<Removed>>, Problem> {
+    if keep_tokens && last.is_some() {
+        let problem = Problem::invalid("the tokens of a stolen key cannot be kept").at("keep_tokens");
+        return Err(problem.hint("replace them with `rialto token create`"));
+    }
+
     catch_up(&api.handle).await?;
     let found = api.read_unconfined(move |view| {
-        let (peer, row) = removal_target(view, &name, force || last.is_some())?;
+        let (peer, row, affected) = foresee_removal(view, &name, force || last.is_some(), keep_tokens)?;
         let revoked = view.revoked_by_removal(&peer).iter().map(InvitationId::hex).collect();
-        Ok::<_, Problem>((
-            peer,
-            Removed { machine: row.name, id: row.id, revoked, affected: view.machine_dependents(&peer) },
-        ))
+        Ok::<_, Problem>((peer, Removed { machine: row.name, id: row.id, revoked, kept_tokens: None, affected }))
     });
     let (peer, removed) = found.await??;
-    api.request(event::Request::Depart { peer, force, last }).await?;
-    api.answer_with(removed).await
+
+    if !keep_tokens {
+        api.request(event::Request::Depart { peer, force, last }).await?;
+        return api.answer_with(removed).await;
+    }
+    api.handle.submit(event::ClientRequest::DepartKeepingTokens { user: api.user(), peer, force }).await?;
+    api.answer(move |view| Ok(Removed { kept_tokens: Some(view.kept_tokens(&peer)), ..removed })).await
+}
+
+/// Finds the machine to remove, and what its removal affects.
+pub fn foresee_removal(
+    view: View<'_>,
+    name: &str,
+    force: bool,
+    keep_tokens: bool,
+) -> Result<(PeerId, MachineRow, Dependents), Problem> {
+    if !keep_tokens {
+        let (peer, row) = removal_target(view, name, force)?;
+        return Ok((peer, row, view.machine_dependents(&peer)));
+    }
+
+    // A user who repeats an interrupted removal needs to know what became of the tokens, so the name still matches.
+    let mut named = view.machines();
+    named.retain(|row| row.name == name);
+    let name = if let [only] = &named[..] { only.id.as_str() } else { name };
+    let (peer, row) = removal_target(view, name, force)?;
+    Ok((peer, row, view.machine_dependents_keeping_tokens(&peer)?))
 }
 
 /// Finds the machine to remove, by name or by id prefix.
 ///
 /// After a reinstall, two machines share a name. Without `force`, only the one that is down can be removed, so the name
 /// selects it. A machine that has left matches only by id.
-pub fn removal_target(view: View<'_>, name: &str, force: bool) -> Result<(PeerId, MachineRow), Problem> {
+fn removal_target(view: View<'_>, name: &str, force: bool) -> Result<(PeerId, MachineRow), Problem> {
     let found = view.find_machine(name, if force { Eligible::Any } else { Eligible::Removable });
     let rows = view.machines();
     let mut named = rows.iter().filter(|row| row.name == name).peekable();

@@ -4,6 +4,7 @@
 //! - `auth` authenticates requests by their transport (`principal`), the peer's API `token` or a signed token.
 //! - `validity` checks signed tokens, and `lifetime` ends the requests whose token is no longer valid.
 //! - `authorize` checks a request against its route's rule and attaches the `caller`.
+//! - `membership` refuses changes at a machine that was removed.
 //! - `extract` reads requests, and `span` connects the log lines of each.
 //! - `error`, `stamp` and `ndjson` build responses.
 //! - `connection` bounds the connections of each namespace, and `precedence` keeps readers from delaying changes.
@@ -17,6 +18,7 @@ pub mod connection;
 pub mod extract;
 pub mod lifetime;
 pub mod listeners;
+pub mod membership;
 pub mod minority;
 pub mod ndjson;
 pub mod precedence;

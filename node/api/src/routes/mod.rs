@@ -29,6 +29,7 @@ use axum::middleware::from_fn_with_state;
 
 use super::confined_runs::{Lookup, fetch_first};
 use super::http::authorize::Rules;
+use super::http::membership;
 use super::{Shared, locks};
 pub(super) use route::Route;
 pub(super) use table::sections;
@@ -46,6 +47,9 @@ pub(super) fn build(api: &Shared) -> (Router<Shared>, Rules) {
         }
         if let Some(lookup) = Lookup::of(&method, path) {
             handler = handler.route_layer(from_fn_with_state((api.clone(), lookup), fetch_first));
+        }
+        if membership::is_needed_for(&method, path) {
+            handler = handler.route_layer(from_fn_with_state(api.clone(), membership::guard));
         }
         router = router.route(path, handler);
         rules.insert(method, path, rule);

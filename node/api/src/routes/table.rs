@@ -76,7 +76,8 @@ fn cluster_routes() -> Section {
     let routes = vec![
         get("/v1/healthz", PUBLIC, cluster::machines::healthz).for_peers().about(
             "Check the peer's health. The status is 200 while the peer is responsive. It is 503 with the code \
-             `internal` and `where: disk` while its [disk is full](clusters/operations.md#full-disk).",
+             `internal` and `where: disk` while its [disk is full](clusters/operations.md#full-disk), and with `busy` \
+             and `where: membership` after its [removal](clusters/operations.md#removing-a-machine).",
         ),
         get("/v1/tls", PUBLIC, cluster::tls::info).about(
             "Get the cluster's TLS root and addresses. See [The cluster's root](teams/users.md#the-clusters-root).",

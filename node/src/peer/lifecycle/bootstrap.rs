@@ -18,7 +18,6 @@ use super::data_dir::DataDir;
 use crate::config::Config;
 use crate::peer::PeerError;
 use crate::peer::context::Context;
-use crate::peer::warnings::warn;
 
 /// The name of the ledger file in the data directory.
 pub const LEDGER_FILE: &str = "ledger.redb";
@@ -155,13 +154,12 @@ pub fn how_to_rejoin(data: &Path) -> String {
     )
 }
 
-/// Adds a warning when this machine is removed from the cluster. Nothing else would report it, and the old token no
-/// longer works.
+/// Logs that this machine was removed from the cluster. The API reports it in `status` and `doctor`.
 pub async fn warn_on_removal(cx: &Context) -> Result<(), Failure> {
     succeeded();
     cx.handle.departure(cx.me).await.or_closed()?;
     let next_step = format!("to rejoin, move {} away and join again with a new token", cx.data.display());
-    warn(&cx.warnings, format!("this machine was removed from the cluster; {next_step}"));
+    tracing::warn!("this machine was removed from the cluster; {next_step}");
     Ok(())
 }
 

@@ -40,6 +40,10 @@ pub struct Dependents {
     /// Messages about other consequences of the removal.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// For a machine, the number of tokens that end with it unless its removal has `keep_tokens`. It is absent if
+    /// there are none, or if the cluster cannot keep them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keepable_tokens: Option<u32>,
 }
 
 /// A service, task or volume that uses an object.

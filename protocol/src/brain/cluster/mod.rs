@@ -34,11 +34,12 @@ pub(super) use drains::{change_drain, drain};
 pub(super) use machine_labels::label_machine;
 pub(super) use machine_record::{announce_restart, describe};
 pub(super) use members::{REMEMBERED, unfreeze, unfreeze_all};
-pub(super) use removal::{depart, retire};
+pub(super) use removal::{depart, depart_keeping_tokens, retire};
 pub(super) use revocation::revoke;
 pub(crate) use revocation::revoked_by_removal;
 pub(super) use tls::advertise_tls;
 pub(crate) use tls::{tls_listeners, tls_roots};
+pub(crate) use tokens::tokens_to_keep;
 pub(super) use tokens::{create_token, revoke_token};
 
 /// This peer's work in progress on the cluster's membership.

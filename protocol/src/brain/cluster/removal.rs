@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::admission::require_membership;
 use super::revocation::close_admissions;
-use super::tokens::adopt_tokens;
+use super::tokens::{KEEPING, adopt_tokens, tokens_to_keep};
 use crate::action::Action;
 use crate::base::codec::{decode, encode};
 use crate::base::ids::{ChangeId, PeerId};
@@ -13,11 +13,13 @@ use crate::brain::env::Env;
 use crate::brain::retention::Retention;
 use crate::effect::{Reply, RequestError};
 use crate::ledger::change::ClassifiedChange;
+use crate::ledger::index::tokens::KeepingDeparture;
 use crate::ledger::index::{Admission, Departure};
-use crate::ledger::record::{Kind, Stored};
+use crate::ledger::record::{Kind, RecordKey, Stored};
 use crate::ledger::results::Fields;
 use crate::membership::State;
-use crate::wire::PROTOCOL_POOL;
+use crate::model::format::count;
+use crate::wire::{PROTOCOL_POOL, PROTOCOL_V6};
 
 /// Removes a machine permanently. If `last` is set, its key was stolen, and all peers discard its records after
 /// that sequence number.
@@ -29,6 +31,48 @@ pub(in crate::brain) fn depart(
     force: bool,
     last: Option<u64>,
 ) -> Result<(), RequestError> {
+    check_removable(env, peer, force)?;
+    if last.is_some_and(|last| is_admitted_by(env, &env.cx.me(), &peer, last)) {
+        let name = env.state.machine_name(&peer);
+        return Err(RequestError::Invalid(format!(
+            "{name} admitted this machine after the cutoff record; send the request to another machine"
+        )));
+    }
+
+    let mut going = vec![(peer, last)];
+    while let Some((peer, last)) = going.pop() {
+        close_admissions(env, peer, last);
+        going.extend(last.into_iter().flat_map(|last| inherit(env, retention, &peer, last)));
+
+        // A repetition must not replace the first record, which may keep tokens or name a stolen key.
+        let key = RecordKey { kind: Kind::DEPARTURE, id: peer.hex().into() };
+        let is_repeated = env.state.ledger().get(&env.cx.me(), &key).is_some() || env.cx.writer().is_writing(&key);
+        if last.is_some() || !is_repeated {
+            write_departure(env, peer, encode(&Departure { peer, last }), "");
+        }
+    }
+    env.cx.reply_when_durable(request, Reply::Done);
+    Ok(())
+}
+
+/// Removes a machine permanently, and keeps those of its tokens valid whose records this peer holds.
+pub(in crate::brain) fn depart_keeping_tokens(env: &mut Env, request: u64, peer: PeerId, force: bool) {
+    let kept_tokens = match check_removable(env, peer, force).and_then(|()| tokens_to_keep(env, peer)) {
+        Ok(kept) => kept,
+        Err(refusal) => return env.cx.emit(Action::Reply { request, reply: Err(refusal) }),
+    };
+
+    // After an earlier removal, `tokens_to_keep` succeeds only if the request holds already.
+    if !env.state.index().departed.contains_key(&peer) {
+        let remark = format!(", keeping {}", count(kept_tokens.len() as u64, "token"));
+        env.raise_floor(PROTOCOL_V6, KEEPING);
+        close_admissions(env, peer, None);
+        write_departure(env, peer, encode(&KeepingDeparture { peer, kept_tokens }), &remark);
+    }
+    env.cx.reply_when_durable(request, Reply::Done);
+}
+
+fn check_removable(env: &Env, peer: PeerId, force: bool) -> Result<(), RequestError> {
     let name = env.state.machine_name(&peer);
     if peer == env.cx.me() {
         return Err(RequestError::Invalid(format!("{name} cannot remove itself; send the request to another machine")));
@@ -39,28 +83,19 @@ pub(in crate::brain) fn depart(
     if !force && !is_done && env.peers.members().state(&peer) <= State::Suspect {
         return Err(RequestError::Denied(format!("{name} is up; drain it and stop its peer first, or use --force")));
     }
-    if last.is_some_and(|last| is_admitted_by(env, &env.cx.me(), &peer, last)) {
-        return Err(RequestError::Invalid(format!(
-            "{name} admitted this machine after the cutoff record; send the request to another machine"
-        )));
-    }
-    let mut going = vec![(peer, last)];
-    while let Some((peer, last)) = going.pop() {
-        close_admissions(env, peer, last);
-        going.extend(last.into_iter().flat_map(|last| inherit(env, retention, &peer, last)));
-        let (name, value) = (env.state.machine_name(&peer), encode(&Departure { peer, last }));
-        env.write_and_apply(Kind::DEPARTURE, &peer.hex(), Some(value), Urgency::Now);
-        env.cx.note_here(
-            "left",
-            name.clone(),
-            format!("machine {name} was removed from the cluster{}", env.cx.by_user()),
-        );
-    }
-    env.cx.reply_when_durable(request, Reply::Done);
     Ok(())
 }
 
-/// Removes a machine that its pool deletes. Unlike a removal by a user, this keeps the tokens that it signed valid.
+/// Writes a `departure` record. `remark` ends the text of its event.
+fn write_departure(env: &mut Env, peer: PeerId, value: Vec<u8>, remark: &str) {
+    let name = env.state.machine_name(&peer);
+    env.write_and_apply(Kind::DEPARTURE, &peer.hex(), Some(value), Urgency::Now);
+
+    let text = format!("machine {name} was removed from the cluster{}{remark}", env.cx.by_user());
+    env.cx.note_here("left", name, text);
+}
+
+/// Removes a machine that its pool deletes. This peer adopts the tokens that it signed.
 pub(in crate::brain) fn retire(env: &mut Env, retention: &mut Retention, request: u64, peer: PeerId) {
     if env.state.index().departed.contains_key(&peer) {
         return env.cx.reply_when_durable(request, Reply::Done);

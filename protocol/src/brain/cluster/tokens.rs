@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - The token of a removed machine is valid only if a member has adopted its exact record. Only a pool's removal
-//!   adopts tokens.
+//! - The token of a removed machine is valid only if a member has adopted its exact record, as a pool's removal does,
+//!   or if the removal itself has kept it. No later request brings back a token that has ended.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -20,12 +20,12 @@ use crate::brain::context::Urgency;
 use crate::brain::env::Env;
 use crate::effect::{Reply, RequestError};
 use crate::ledger::index::token_checker::{TokenChecker, TokenFault};
-use crate::ledger::index::tokens::{RETENTION_MS, TokenRecord, TokenRevocation};
+use crate::ledger::index::tokens::{KEPT_MAX, KeptTokens, RETENTION_MS, TokenRecord, TokenRevocation, hash_of};
 use crate::ledger::record::Kind;
 use crate::model::access::Role;
 use crate::model::namespace::namespace_fault;
 use crate::model::token::{Authority, Grant, TokenBody, user_fault};
-use crate::wire::PROTOCOL_SAFETY;
+use crate::wire::{PROTOCOL_SAFETY, PROTOCOL_V6};
 
 const TTL_SECONDS_DEFAULT: u64 = 30 * 86_400;
 const TTL_SECONDS_MAX: u64 = 3_650 * 86_400;
@@ -40,6 +40,9 @@ const DELEGATED_MAX: usize = 1_000;
 const SIGNED_MAX: usize = 10_000;
 /// Maximum number of retained tokens from single sign-on that one peer has signed for one user.
 const SIGN_ONS_MAX: usize = 1_000;
+
+/// The subject of the messages about older peers.
+pub(super) const KEEPING: &str = "keeping the tokens of a removed machine";
 
 /// Revocations whose record has just disappeared, each with the expiry of its token.
 pub(super) type LostRevocations = BTreeMap<TokenId, u64>;
@@ -226,6 +229,57 @@ pub(super) fn adopt_tokens(env: &mut Env, peer: PeerId) {
     for (id, value) in theirs.map(|(id, record)| (id, encode(record))).collect::<Vec<_>>() {
         env.write_and_apply(Kind::TOKEN, &id.hex(), Some(value), Urgency::Now);
     }
+}
+
+/// The valid tokens that `peer` has signed or adopted, which its removal can keep.
+///
+/// # Errors
+///
+/// Fails if the cluster cannot keep them, or if an earlier removal has ended them.
+pub(crate) fn tokens_to_keep(env: &Env, peer: PeerId) -> Result<KeptTokens, RequestError> {
+    // The machine itself may be older. It need not read the record, and a dead one cannot be upgraded.
+    let mut older = env.state.older_than(PROTOCOL_V6);
+    older.retain(|member| *member != peer);
+    if !older.is_empty() {
+        return denied(format!(
+            "{KEEPING} needs protocol {PROTOCOL_V6} on every other machine; upgrade rialtod on {}, or replace the \
+             tokens with `rialto token create`",
+            env.state.machine_names(&older)
+        ));
+    }
+
+    let checker = token_checker(env);
+    let tokens = &env.state.index().tokens;
+    let name = env.state.machine_name(&peer);
+    let was_removed_without = match env.state.index().departed.get(&peer) {
+        Some(last) => last.is_some() || !tokens.kept.contains_key(&peer),
+        None => false,
+    };
+
+    let mut kept = KeptTokens::new();
+    for (id, record) in tokens.issued.of(peer).chain(tokens.adopted.of(peer)) {
+        match checker.check(&record.grant, 0) {
+            Ok(()) if !checker.survives(&record.grant, Some(&peer)) => {
+                kept.insert(id, hash_of(&record.grant));
+            }
+            Err(TokenFault::IssuerRemoved) if was_removed_without => {
+                return denied(format!(
+                    "{name} has already left the cluster, and tokens that it signed have ended; `rialto token ls \
+                     --all` shows them as void; replace them with `rialto token create`"
+                ));
+            }
+            _ => {}
+        }
+    }
+
+    if kept.len() > KEPT_MAX {
+        return denied(format!(
+            "{name} has signed {} valid tokens, and a removal can keep at most {KEPT_MAX}; revoke some with `rialto \
+             token rm`, or wait until they expire",
+            kept.len()
+        ));
+    }
+    Ok(kept)
 }
 
 fn write_token_revocation(env: &mut Env, id: TokenId, expires: u64) {

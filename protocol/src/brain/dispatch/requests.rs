@@ -58,6 +58,11 @@ impl Brain {
             // The cluster.
             ClientRequest::ClusterBackup { at, change } => resources::change_backups(env, id, at, change),
             ClientRequest::Retire { peer } => cluster::retire(env, &mut self.retention, id, peer),
+            ClientRequest::DepartKeepingTokens { user, peer, force } => {
+                env.cx.set_user(Some(user));
+                cluster::depart_keeping_tokens(env, id, peer, force);
+                env.cx.set_user(None);
+            }
             ClientRequest::Pool { name, change } => resources::change_pool(env, id, &name, change),
             ClientRequest::Drain(change) => cluster::change_drain(env, &mut self.agent, id, change),
             ClientRequest::Setting(change) => resources::change_setting(env, id, &change),

@@ -109,7 +109,10 @@ impl State {
             Kind::HOLD => self.read_hold(cx, owner, id, bytes),
             Kind::SUMMARY => self.read_summary(cx, owner, id, bytes),
             Kind::ADMISSION => self.read_admission(cx, owner, bytes),
-            Kind::DEPARTURE => self.read_departure(cx, owner, bytes),
+            Kind::DEPARTURE => {
+                self.read_kept_tokens(owner, id, bytes);
+                self.read_departure(cx, owner, bytes)
+            }
             Kind::INVITATION | Kind::REVOCATION | Kind::CUTOFF => self.read_invitation(cx, owner, key, bytes),
             Kind::NAMESPACE => self.read_namespace(cx, owner, id, bytes),
             Kind::TOKEN => self.read_token(cx, owner, id, bytes),

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use super::State;
 use super::applied::Applied;
 use super::apply::{checked, unreadable};
+use crate::base::codec::decode;
 use crate::base::ids::{PeerId, TokenId};
 use crate::brain::context::Context;
-use crate::ledger::index::tokens::{TokenRecord, TokenRevocation};
+use crate::ledger::index::set_by_owner;
+use crate::ledger::index::tokens::{KeepingDeparture, TokenRecord, TokenRevocation};
 
 impl State {
     pub(super) fn read_token(
@@ -29,6 +31,14 @@ impl State {
             Arc::make_mut(&mut tokens.adopted).set(id, owner, adopted);
         }
         None
+    }
+
+    /// Indexes the tokens that a `departure` record keeps. Most such records keep none.
+    pub(super) fn read_kept_tokens(&mut self, owner: PeerId, id: &str, value: Option<&[u8]>) {
+        let Some(peer) = PeerId::from_hex(id) else { return };
+        let departure = value.and_then(|value| decode::<KeepingDeparture>(value).ok());
+        let kept = departure.filter(|departure| departure.peer == peer).map(|departure| departure.kept_tokens);
+        set_by_owner(Arc::make_mut(&mut self.index.tokens.kept), peer, owner, kept);
     }
 
     pub(super) fn read_token_revocation(

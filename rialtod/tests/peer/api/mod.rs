@@ -9,6 +9,7 @@ mod explain;
 mod fixture;
 mod follow;
 mod frameworks;
+mod membership;
 mod metrics;
 mod openapi;
 mod overload;

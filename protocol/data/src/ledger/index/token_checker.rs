@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::invitations::ByOwner;
-use super::tokens::{TokenRecord, TokenRevocation};
+use super::tokens::{KeptTokens, TokenRecord, TokenRevocation, hash_of};
 use super::{Admission, LedgerIndex};
 use crate::base::ids::{ClusterId, PeerId, TokenId};
 use crate::base::time::rfc3339;
+use crate::ledger::record::Hash;
 use crate::model::access::Role;
 use crate::model::token::{Authority, Grant};
 
@@ -37,6 +38,7 @@ pub struct TokenChecker {
     departed: BTreeMap<PeerId, Option<u64>>,
     adopted: Arc<ByOwner<TokenId, TokenRecord>>,
     revoked: Arc<ByOwner<TokenId, TokenRevocation>>,
+    kept: Arc<BTreeMap<PeerId, BTreeMap<PeerId, KeptTokens>>>,
     /// The incarnation of each namespace that exists.
     namespaces: BTreeMap<String, u32>,
     /// The majority's wall clock when the copy was made, in ms.
@@ -53,6 +55,7 @@ impl TokenChecker {
             departed: index.departed.clone(),
             adopted: index.tokens.adopted.clone(),
             revoked: index.tokens.revoked.clone(),
+            kept: index.tokens.kept.clone(),
             namespaces: index.namespaces.iter().map(|one| (one.name.clone(), one.incarnation)).collect(),
             wall,
         }
@@ -80,21 +83,38 @@ impl TokenChecker {
         }
     }
 
-    /// Whether a member stands behind a token and each of its ancestors, if `going` is removed too.
+    /// Whether a token and each of its ancestors outlast the removals so far, and that of `going`.
     ///
-    /// That member is the issuer, or a peer that has adopted the token. An adoption covers only the recorded contents,
-    /// so the key of a retired machine cannot sign anything new.
+    /// A token does if its issuer or a peer that has adopted it stays a member, or if a removal has kept it. The last
+    /// two cover only the recorded contents, so the key of a removed machine cannot sign anything new.
     #[doc(hidden)]
     pub fn survives(&self, grant: &Grant, going: Option<&PeerId>) -> bool {
         let stays = |peer: &PeerId| !self.departed.contains_key(peer) && going != Some(peer);
         grant.lineage().enumerate().all(|(depth, (id, issuer))| {
-            let is_same = |adopted: &Grant| match depth == grant.ancestors.len() {
-                true => adopted == grant,
-                false => adopted.issuer == issuer,
-            };
-            let is_stolen = self.departed.get(&issuer).is_some_and(Option::is_some);
-            stays(&issuer) || !is_stolen && self.adopted.get(&id).any(|(by, one)| stays(by) && is_same(&one.grant))
+            if stays(&issuer) {
+                return true;
+            }
+            if self.is_stolen(&issuer) {
+                return false;
+            }
+
+            // A token names only the IDs of its ancestors. Their contents were checked when it was created.
+            let is_ancestor = depth < grant.ancestors.len();
+            let is_same = |adopted: &Grant| if is_ancestor { adopted.issuer == issuer } else { adopted == grant };
+            self.adopted.get(&id).any(|(by, one)| stays(by) && is_same(&one.grant))
+                || self.kept_hashes(id, issuer).any(|hash| is_ancestor || *hash == hash_of(grant))
         })
+    }
+
+    fn is_stolen(&self, peer: &PeerId) -> bool {
+        self.departed.get(peer).is_some_and(Option::is_some)
+    }
+
+    /// The hashes under which removals have kept a token. No machine can keep the tokens that it signed itself.
+    fn kept_hashes(&self, id: TokenId, issuer: PeerId) -> impl Iterator<Item = &Hash> {
+        let removals = self.kept.iter().filter(|(removed, _)| !self.is_stolen(removed));
+        let lists = removals.flat_map(|(_, by_owner)| by_owner).filter(move |(owner, _)| **owner != issuer);
+        lists.filter_map(move |(_, kept)| kept.get(&id))
     }
 
     /// The namespaces that a caller is confined to. A token loses a namespace that is removed, even if the name is

@@ -1,18 +1,24 @@
 //! The records about users' tokens, and their index.
 //!
 //! A token is valid without its record, which serves only to list it and to revoke it by its ID. The record holds no
-//! signature, so the token cannot be rebuilt from it. Only the token of a retired machine needs a record.
+//! signature, so the token cannot be rebuilt from it. Only the token of a removed machine needs a record: an
+//! adoption, or an entry in the [`KeepingDeparture`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::invitations::ByOwner;
-use crate::base::ids::TokenId;
+use crate::base::codec::encode;
+use crate::base::ids::{PeerId, TokenId};
+use crate::ledger::record::Hash;
 use crate::model::token::{Grant, SIGN_ON_CREATOR};
 
 /// How long after its expiry a token is listed and counts against the limits, in ms. Its records stay at least as long.
 pub const RETENTION_MS: u64 = 3_600_000;
+/// The maximum number of tokens that one removal keeps. That many fit into one record.
+pub const KEPT_MAX: usize = 5_000;
 
 /// The value of a `token` record. Its key is the token's ID in hexadecimal, and its owner is the issuer.
 ///
@@ -41,20 +47,42 @@ pub struct TokenRevocation {
     pub expires: u64,
 }
 
-/// The index of both kinds of record.
+/// The tokens that a removal keeps, each with its [`hash_of`].
+pub type KeptTokens = BTreeMap<TokenId, Hash>;
+
+/// The value of a `departure` record that keeps tokens, since protocol 6. It also decodes as a `Departure`.
+///
+/// One record both removes the machine and keeps its tokens, so no peer can know one fact without the other. The
+/// record is permanent, and so outlasts the machine that wrote it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeepingDeparture {
+    pub peer: PeerId,
+    pub kept_tokens: KeptTokens,
+}
+
+/// The hash of a token's contents. The removed machine's key cannot sign other contents under a kept ID.
+pub fn hash_of(grant: &Grant) -> Hash {
+    Hash(blake3::derive_key("rialto kept token 1", &encode(grant)))
+}
+
+/// The index of the records about tokens.
 #[derive(Clone, Debug, Default)]
 pub struct Tokens {
     pub issued: ByOwner<TokenId, TokenRecord>,
     /// The records whose owner is not the issuer.
     pub adopted: Arc<ByOwner<TokenId, TokenRecord>>,
     pub revoked: Arc<ByOwner<TokenId, TokenRevocation>>,
+    /// By the removed machine and the owner of its `departure` record.
+    pub kept: Arc<BTreeMap<PeerId, BTreeMap<PeerId, KeptTokens>>>,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::codec::encode;
-    use crate::base::ids::{ClusterId, PeerId};
+    use crate::base::codec::decode;
+    use crate::base::ids::ClusterId;
+    use crate::ledger::index::Departure;
+    use crate::ledger::record::VALUE_BYTES_MAX;
     use crate::model::access::Role;
 
     #[test]
@@ -71,6 +99,15 @@ mod tests {
             expires: 5,
             ancestors: Vec::new(),
         };
+        let kept_tokens = [(grant.id, hash_of(&grant))].into();
+        let departure = encode(&KeepingDeparture { peer: grant.issuer, kept_tokens });
+        assert_eq!(decode::<Departure>(&departure).unwrap(), Departure { peer: grant.issuer, last: None });
+        let pinned = "\
+            a26470656572582003030303030303030303030303030303030303030303030303030303030303036b6b6570745f746f6b65\
+            6e73a1500101010101010101010101010101010158201ff50618b52acacbebe0d23aa736e8ce6e8dd22f2cc46c85ea9197f0\
+            4814debb";
+        assert_eq!(hex(departure), pinned);
+
         let pinned = "\
             a4656772616e74a7626964500101010101010101010101010101010167636c75737465725002020202020202020202020202\
             0202026669737375657258200303030303030303030303030303030303030303030303030303030303030303647573657263\
@@ -78,5 +115,14 @@ mod tests {
             746964656c656761746564f4676372656174656404";
         assert_eq!(hex(encode(&TokenRecord { grant, creator: "root".into(), delegated: false, created: 4 })), pinned);
         assert_eq!(hex(encode(&TokenRevocation { expires: 5 })), "a1676578706972657305");
+    }
+
+    #[test]
+    fn the_most_kept_tokens_fit_into_a_record() {
+        let entry = |number: usize| (TokenId((number as u128).to_le_bytes()), Hash([0xff; 32]));
+        let departure = KeepingDeparture { peer: PeerId([3; 32]), kept_tokens: (0..KEPT_MAX).map(entry).collect() };
+
+        // The rest of a record is its key and a few numbers.
+        assert!(encode(&departure).len() + 1_024 <= VALUE_BYTES_MAX);
     }
 }
