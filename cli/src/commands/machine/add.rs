@@ -115,7 +115,7 @@ async fn add_one(
     }
 
     let machine = timeout(add.timeout, wait_until_up(client, &destination, &id)).await.map_err(|_| {
-        Failure::new(Exit::TimedOut, format!("{destination} is admitted, but is not up after {:?}", add.timeout))
+        Failure::new(Exit::TimedOut, format!("{destination} is admitted, but is not up after {}", crate::human::timeout(add.timeout)))
             .hint("see `journalctl -u rialtod` there, and check that the machines reach each other on TCP 7400")
     })??;
     // A member gets them too, because an earlier command may have been interrupted here.
