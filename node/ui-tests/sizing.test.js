@@ -1,8 +1,8 @@
-// The comparison of reservations with use.
+// The comparison of reservations with use, and the charts of that use.
 
 import assert from "node:assert/strict";
 
-import { deploy, open, rialto, test, until } from "./harness.js";
+import { deploy, lab, open, rialto, test, tokenFor, until } from "./harness.js";
 
 const COMPOSE = `name: roomy
 services:
@@ -28,4 +28,34 @@ test("a viewer sees a service's reservation, and its recommendation once there i
   assert.match(await row.innerText(), /0\.2 of 0\.1 cores\s+0\.3 cores\s+12 of 48 MiB\s+18 MiB/);
   await page.getByText("More machines needed").waitFor();
   await rialto(["rm", "--yes", "roomy"]);
+});
+
+const HUNGRY = `name: hungry
+services:
+  web: {image: host, command: [sleep, "600"], stop_grace_period: 0s, mem_limit: 32m}
+`;
+
+test("a page that opens after a kill shows the memory before it, also on a phone", async (t) => {
+  await deploy(HUNGRY);
+  const headers = { Authorization: `Bearer ${await tokenFor("viewer")}` };
+  /** @returns {Promise<Api.ServiceSamples>} */
+  const stored = async () =>
+    (await (await fetch(`${lab.machines.m1.url}/v1/apps/hungry/samples`, { headers })).json()).services[0];
+  await until(async () => (await stored()).points.some((point) => point.used));
+
+  // `tail` keeps a line without an end in memory.
+  await assert.rejects(rialto(["exec", "hungry.web.1", "sh", "-c", "head -c 100000000 /dev/zero | tail >/dev/null"]));
+  await until(async () => (await stored()).kills.length);
+
+  const { page } = await open(t, { role: "viewer", path: "/apps/hungry/resources" });
+  await page.setViewportSize({ width: 375, height: 700 });
+  const memory = page.getByRole("figure", { name: "Memory of web" });
+  await memory.getByTitle(/web\.1 .* memory/).first().waitFor();
+  await memory.getByTitle(/Release by/).waitFor();
+  assert.match(await memory.innerText(), /Used\s*[\d.]+ [KM]iB\s*Limit\s*32 MiB/);
+
+  await page.getByRole("button", { name: /web\.1 .* memory/ }).first().click();
+  await page.getByText("The hour around").waitFor();
+  assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth));
+  await rialto(["rm", "--yes", "hungry"]);
 });

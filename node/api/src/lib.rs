@@ -47,7 +47,7 @@
 //! | `backup` | The format and encryption of backup files |
 //! | `certificates` | The cluster's TLS roots and the listener's certificates |
 //! | `metrics` | Metrics and service discovery for Prometheus |
-//! | `usage` | Each namespace's allocation and measured use |
+//! | `usage` | Each namespace's allocation and measured use, and the last day of services |
 //! | `history` | The runs and the reserved hours of the last 30 days |
 //! | `dashboard` | The dashboard's files, its overview and its forecasts |
 //! | `foresee` | The request and the result of a forecast, and the child process that computes it |
@@ -126,7 +126,8 @@ use rialto_node_driver::handle::Handle;
 use rialto_node_images::PullElection;
 use rialto_node_network::Network;
 use rialto_node_proxy::client::Proxy;
-use rialto_node_workers::{Context, Enabled, outbound};
+use rialto_node_samples::Samples;
+use rialto_node_workers::{Context, Enabled, outbound, samples};
 use rialto_protocol::api::Envelope;
 use rialto_protocol::base::ids::PeerId;
 use serde::Serialize;
@@ -210,6 +211,7 @@ pub struct Setup {
     enabled: Enabled,
     certificates: Option<certificates::CurrentCertificates>,
     proxy: Option<Proxy>,
+    samples: Arc<Samples>,
     has_tried: Option<tokio::sync::watch::Receiver<bool>>,
 }
 
@@ -222,6 +224,7 @@ impl From<State> for Setup {
             enabled: Enabled::default(),
             certificates: None,
             proxy: None,
+            samples: Arc::default(),
             has_tried: None,
         }
     }
@@ -249,6 +252,12 @@ impl Setup {
     #[doc(hidden)]
     pub fn with_proxy(self, proxy: Proxy) -> Self {
         Self { proxy: Some(proxy), ..self }
+    }
+
+    /// Lets the API report the last day of services, and add their requests and kills to `samples`.
+    #[doc(hidden)]
+    pub fn with_samples(self, samples: Arc<Samples>) -> Self {
+        Self { samples, ..self }
     }
 
     /// Lets the peer take the cluster's scheduled backups and recover volumes, until [`State::closing`] is cancelled.
@@ -389,7 +398,7 @@ pub fn router(state: State) -> Router {
 
 /// Like [`router`], with the dependencies that [`State`] lacks.
 pub fn router_with(setup: Setup) -> Router {
-    let Setup { state, token_key, snapshots, enabled, certificates, proxy, has_tried } = setup;
+    let Setup { state, token_key, snapshots, enabled, certificates, proxy, samples, has_tried } = setup;
     let validity = Arc::new(Validity::new(state.handle.clone()));
     let watches = Watches::new(state.handle.clone());
     let audit = audit::Audit::new(state.me, state.machine.clone(), enabled.operations.then_some(&state.here.data));
@@ -412,6 +421,7 @@ pub fn router_with(setup: Setup) -> Router {
             records: history::Records::new(state.me, enabled.operations.then_some(&state.here.data)),
             forwarding: Default::default(),
             history: Default::default(),
+            samples: samples::Recorder::new(samples),
             recent_traffic: Default::default(),
             proxy: proxy.clone(),
             snapshots: snapshots.clone(),

@@ -26,6 +26,8 @@ pub struct Pools {
     pub scans: Pool,
     /// Searches of this machine's logs. Each uses a thread.
     pub searches: Pool,
+    /// Reads of this machine's samples. Each uses a thread.
+    pub samples: Pool,
     /// Webhooks whose signatures are being checked.
     pub webhooks: Pool,
 }
@@ -43,6 +45,7 @@ impl Default for Pools {
             histories: Pool::new(1),
             scans: Pool::new(2),
             searches: Pool::new(2),
+            samples: Pool::new(2),
             webhooks: Pool::new(32),
         }
     }

@@ -24,6 +24,7 @@ use rialto_node_mesh::Mesh;
 use rialto_node_network::{Network, PacketSettings, Sources};
 use rialto_node_proxy::client::Proxy;
 use rialto_node_runner::Name;
+use rialto_node_samples::Samples;
 use rialto_protocol::Restored;
 use rialto_protocol::base::ids::ClusterId;
 use rialto_protocol::event::Request;
@@ -188,7 +189,9 @@ impl Peer {
 
         let locks = components.start_lock_replica(&data_dir, &copy_service);
         leases.start(&cx, leases_wanted, locks.clone(), deadlines);
-        let snapshots = sessions.as_ref().map(|sessions| start_container_workers(&cx, sessions, copies.clone()));
+        let samples = Arc::new(Samples::in_data_directory(&cx.data));
+        let snapshots =
+            sessions.as_ref().map(|sessions| start_container_workers(&cx, sessions, copies.clone(), samples.clone()));
 
         // The API.
         listeners.start_tls(&cx, secrets.clone()).await;
@@ -199,6 +202,7 @@ impl Peer {
                 .signing_tokens(token_key)
                 .with_proxy(proxy.clone())
                 .with_snapshots(snapshots)
+                .with_samples(samples)
                 .with_trials(trial.as_ref().map(|trial| trial.has_result.clone()))
                 .controlling_pools()
                 .running_operations(listeners.certificates())
@@ -384,12 +388,17 @@ impl Components<'_> {
 }
 
 /// Starts the workers that look after the containers and their data. Returns the snapshots of their volumes.
-fn start_container_workers(cx: &Context, sessions: &Sessions, copies: Option<Copies>) -> Snapshots {
+fn start_container_workers(
+    cx: &Context,
+    sessions: &Sessions,
+    copies: Option<Copies>,
+    samples: Arc<Samples>,
+) -> Snapshots {
     adapters::containers::sweep_volumes(sessions, cx.handle.clone());
     services::disk_monitor::start(cx);
     services::cache_eviction::start(cx);
     services::sibling_hosts::start(cx, sessions.clone());
-    services::usage_monitor::start(cx, sessions.clone());
+    services::usage_monitor::start(cx, sessions.clone(), samples);
     if let Some(copies) = &copies {
         services::superseded_copies::start(cx, copies.clone());
     }

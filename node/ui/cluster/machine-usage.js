@@ -31,15 +31,15 @@ export function machineCharts(machine, signal) {
       const tasks = can("cluster") ? "Used by tasks" : "Used by your tasks";
       /** @type {Series[]} */
       const series = [
-        { name: "Capacity", points: values(() => machine[resource]), color: "var(--muted)", style: "dashed" },
-        { name: "Allocated", points: values((point) => point.allocated[resource]), color: seriesColor(0) },
+        { name: "Capacity", points: values(() => machine[resource]), color: "var(--muted)", style: "dashed", isCeiling: true },
+        { name: "Allocated", points: values((point) => point.allocated[resource]), color: seriesColor(0), isCeiling: true },
         { name: tasks, points: values((point) => point.used[resource]), color: seriesColor(1) },
       ];
       if (points.some((point) => point.host)) {
         const host = values((point) => point.host?.[resource]);
         series.push({ name: "Used in total", points: host, color: seriesColor(2), style: "line" });
       }
-      return card({ title: label, actions: h("small", null, "Last hour") }, chart({ label, series, format }));
+      return card({ title: label, actions: h("small", null, "Last hour") }, chart({ label, series, format, max: 100 }));
     };
     return [draw("CPU", "cpu_millis", cores), draw("Memory", "memory_bytes", bytes)];
   };

@@ -44,8 +44,8 @@ export function usageCharts(signal) {
     [unanswered, measuredAt, machines] = [now.unanswered ?? [], Date.now(), now.members_seen];
   };
 
-  /** @param {string} title @param {string} resource @param {(value: number) => string} format */
-  const draw = (title, resource, format) => {
+  /** @param {string} title @param {string} resource @param {(value: number) => string} format @param {number} max */
+  const draw = (title, resource, format, max) => {
     const values = (/** @type {"capacity" | "allocated" | "used"} */ field) =>
       withGaps(
         points.map((point) => [point.at, point[field][resource] ?? 0]),
@@ -53,14 +53,14 @@ export function usageCharts(signal) {
       );
     /** @type {import("../core/chart.js").Series[]} */
     const series = [
-      { name: "Capacity", points: values("capacity"), color: "var(--muted)", style: "dashed" },
-      { name: "Allocated", points: values("allocated"), color: seriesColor(0) },
+      { name: "Capacity", points: values("capacity"), color: "var(--muted)", style: "dashed", isCeiling: true },
+      { name: "Allocated", points: values("allocated"), color: seriesColor(0), isCeiling: true },
       { name: "Used", points: values("used"), color: seriesColor(1) },
     ];
     const missing = unanswered.length > 0 && h("small", null, `The use lacks the tasks of ${listed(unanswered, 4)}.`);
-    return card({ title, actions: h("small", null, "Last hour") }, chart({ label: title, series, format }), missing);
+    return card({ title, actions: h("small", null, "Last hour") }, chart({ label: title, series, format, max }), missing);
   };
-  live(root, signal, load, () => [draw("CPU", "cpu_millis", cores), draw("Memory", "memory_bytes", bytes)], {
+  live(root, signal, load, () => [draw("CPU", "cpu_millis", cores, 100), draw("Memory", "memory_bytes", bytes, 2 ** 20)], {
     everyMs: EVERY_MS,
   });
   return root;

@@ -1,4 +1,5 @@
-// Charts of the resources that tasks use. The browser collects the samples, so an idle peer stores none.
+// Charts of the resources that tasks use. The machines keep a day of CPU, memory and requests. The browser collects the
+// rest while the page is open.
 
 import { api } from "../core/api.js";
 import { chart } from "../core/chart.js";
@@ -7,6 +8,7 @@ import { byName, bytes, cores, listed } from "../core/format.js";
 import { live } from "../core/live.js";
 import { empty, notice } from "../core/states.js";
 import { card } from "../core/widgets.js";
+import { sampleCharts } from "./samples.js";
 
 /** @typedef {Api.StatsRow & {rates: Record<string, number>}} Reading A sample, with its counters' growth per second. */
 /** @typedef {{at: number, rows: Reading[]}} Sample */
@@ -39,11 +41,24 @@ function perService(rows) {
 }
 
 /**
- * Returns an element with live charts: for one task, or for each service of an app.
+ * Returns an element with charts: for one task, or for each service of an app.
  * @param {{app: string, service?: string, task?: string}} subject
  * @param {AbortSignal} signal
  */
 export function usageCharts({ app, service, task }, signal) {
+  let lacksSamples = false;
+  const slot = task?.split(".").slice(2).join(".");
+  const stored = sampleCharts({ app, service, slot }, signal, (isLacking) => (lacksSamples = isLacking));
+  const current = liveCharts({ app, service, task }, signal, () => lacksSamples);
+  return h("div", { class: "stack" }, stored, current);
+}
+
+/**
+ * @param {{app: string, service?: string, task?: string}} subject
+ * @param {AbortSignal} signal
+ * @param {() => boolean} lacksSamples Whether CPU and memory need live charts too.
+ */
+function liveCharts({ app, service, task }, signal, lacksSamples) {
   /** @type {Sample[]} */
   let samples = [];
   /** @type {Map<string, Reading>} */
@@ -73,7 +88,7 @@ export function usageCharts({ app, service, task }, signal) {
   const used = (value, limit) => {
     if (task) {
       /** @type {Series} */
-      const ceiling = { ...series("Limit", limit), style: "dashed", color: "var(--muted)" };
+      const ceiling = { ...series("Limit", limit), style: "dashed", color: "var(--muted)", isCeiling: true };
       return [series("Used", value), ...(ceiling.points.some(([, one]) => one) ? [ceiling] : [])];
     }
     const names = [...new Set(samples.flatMap(({ rows }) => rows.map((row) => row.service)))].sort(byName);
@@ -84,7 +99,8 @@ export function usageCharts({ app, service, task }, signal) {
   const render = (remarks) => {
     const notices = remarks.map((remark) => notice("warn", remark));
     if (!samples.some((sample) => sample.rows.length)) {
-      return [notices, !task && card(null, empty("No task is running", "The charts start when a task runs."))];
+      const isBlank = !task && lacksSamples();
+      return [notices, isBlank && card(null, empty("No task is running", "The charts start when a task runs."))];
     }
     const rate = (/** @type {string} */ name, /** @type {string} */ counter) =>
       series(name, (row) => row.rates[counter]);
@@ -97,14 +113,17 @@ export function usageCharts({ app, service, task }, signal) {
       (row) => row.memory_bytes,
       (row) => row.memory_limit_bytes,
     );
-    const charts = [
+    const standIns = [
       { label: "CPU", series: cpu, format: cores, max: 100 },
       { label: "Memory", series: memory, format: bytes, max: 2 ** 20 },
+    ];
+    const charts = [
+      ...(lacksSamples() ? standIns : []),
       { label: "Network", series: [rate("In", "received_bytes"), rate("Out", "sent_bytes")], format: perSecond },
       { label: "Disk", series: [rate("Read", "read_bytes"), rate("Written", "written_bytes")], format: perSecond },
     ];
-    const cards = charts.map((options) => card(options.label, chart({ max: 1024, ...options })));
-    return [notices, h("div", { class: task ? "usage-charts compact" : "usage-charts" }, cards)];
+    const cards = charts.map((options) => card({ title: options.label, actions: h("small", null, "Live") }, chart({ max: 1024, ...options })));
+    return [notices, h("div", { class: task && lacksSamples() ? "usage-charts compact" : "usage-charts" }, cards)];
   };
 
   const root = h("div", { class: "stack" });

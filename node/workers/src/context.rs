@@ -26,7 +26,7 @@ use crate::ports::{Events, Inviter, SecretStore, Voters};
 use crate::sources::{Fetched, Followers, Prepared};
 use crate::system_task::Slots;
 use crate::volume_backups::job::Jobs;
-use crate::{drills, forwarding, traffic, usage};
+use crate::{drills, forwarding, samples, traffic, usage};
 
 /// The workers' dependencies, and the state that they share with the API's handlers.
 #[doc(hidden)]
@@ -53,6 +53,7 @@ pub struct Context {
     pub records: crate::history::Records,
     pub forwarding: forwarding::Running,
     pub history: usage::History,
+    pub samples: samples::Recorder,
     pub recent_traffic: traffic::Samples,
     pub proxy: Option<Proxy>,
     /// `None` if this machine runs no containers.

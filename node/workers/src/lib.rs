@@ -15,6 +15,7 @@
 //! | `forecast` | The standing forecast |
 //! | `forwarding` | This machine's log forwarder |
 //! | `usage`, `traffic` | Samples of resource use, and of the proxy's requests |
+//! | `samples` | The last day of each service: the kills of its tasks, and the writes to the disk |
 //! | `notify` | The delivery of notifications |
 //! | `system_task` | The tasks in which `git`, restic and the providers of pools run |
 //! | `scoped`, `session_client` | Access to one namespace, and to a session with a task |
@@ -45,6 +46,7 @@ pub mod outbound;
 pub mod ports;
 pub mod program;
 mod restores;
+pub mod samples;
 mod scoped;
 pub mod session_client;
 pub mod sources;
@@ -74,6 +76,7 @@ pub struct Enabled {
 #[doc(hidden)]
 pub fn start(context: &Arc<Context>, enabled: Enabled) {
     usage::start(context);
+    samples::flush_at_shutdown(context);
     traffic::start(context);
     drains::start(context);
     if enabled.operations {

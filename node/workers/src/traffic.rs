@@ -1,4 +1,6 @@
 //! The requests of the last minute, as the difference between the proxy's counters and an earlier sample of them.
+//!
+//! The same samples count the requests of each service for its [last day](crate::samples).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -51,6 +53,7 @@ async fn sample(context: &Context) -> Result<(), Failure> {
     while status.wait_for(|status| status.is_running).await.is_ok() {
         if let Some(counters) = proxy.counters().await {
             watch = report_errors(context, watch, &counters).await?;
+            crate::samples::record_requests(context, context.recent_traffic.since_last(&counters)).await?;
             context.recent_traffic.add(counters);
             succeeded();
         }
@@ -80,6 +83,31 @@ impl Samples {
         let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         samples.retain(|(at_ms, _)| (counters.uptime_ms.saturating_sub(KEPT_MS)..counters.uptime_ms).contains(at_ms));
         samples.push((counters.uptime_ms, counters.routes));
+    }
+
+    /// The responses and the errors of each route that has had any since the last sample, by route ID.
+    fn since_last(&self, now: &Counters) -> BTreeMap<String, (u64, u64)> {
+        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+
+        // The totals of a proxy that has outlived the previous daemon belong to an unknown time.
+        let Some((at_ms, earlier)) = samples.last() else { return BTreeMap::new() };
+        let is_same_proxy = *at_ms <= now.uptime_ms;
+
+        let mut grown = BTreeMap::new();
+        for (id, route) in &now.routes {
+            // The totals of a route that was removed and added again have started anew.
+            let before = match earlier.get(id) {
+                Some(before) if is_same_proxy && total(&before.responses) <= total(&route.responses) => {
+                    before.responses
+                }
+                _ => [0; 5],
+            };
+            let responses = total(&route.responses) - total(&before);
+            if responses > 0 {
+                grown.insert(id.clone(), (responses, route.responses[4].saturating_sub(before[4])));
+            }
+        }
+        grown
     }
 
     /// The recent requests of the routes that have any, by route ID.
@@ -161,6 +189,21 @@ mod tests {
         assert_eq!(seen(120, 1_030), Some((30, 0.5)));
         assert_eq!(seen(120, 6), Some((6, 0.1)), "the route was added again");
         assert_eq!(seen(4, 8), Some((8, 2.0)), "the proxy was started again");
+    }
+
+    #[test]
+    fn each_response_is_counted_once() {
+        let samples = Samples::default();
+        let step = |seconds, responses| {
+            let grown = samples.since_last(&counters(seconds, responses));
+            samples.add(counters(seconds, responses));
+            grown.get("a").copied()
+        };
+        assert_eq!(step(900, 50), None, "the proxy is older than the daemon");
+        assert_eq!(step(915, 57), Some((7, 7)));
+        assert_eq!(step(930, 57), None);
+        assert_eq!(step(945, 2), Some((2, 2)), "the route was added again");
+        assert_eq!(step(3, 9), Some((9, 9)), "the proxy was started again");
     }
 
     #[test]

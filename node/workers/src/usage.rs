@@ -2,6 +2,7 @@
 //!
 //! Once a minute, each peer records the cluster's capacity and allocation from its ledger, and the use of its own
 //! tasks and host. Nothing is sent until a client asks. The samples are in memory, so a restart discards them.
+//! The same round writes the [samples of services](crate::samples), so those need no timer of their own.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -168,6 +169,8 @@ async fn sample_every_minute(context: &Weak<Context>) -> Result<(), Failure> {
         let minute = (wall_ms() + MINUTE_MS / 2) / MINUTE_MS;
         let exists: BTreeSet<String> = usage.namespaces.iter().map(|row| row.namespace.clone()).collect();
         let allocating = usage.namespaces.into_iter().filter(|row| !row.allocated.0.is_empty());
+        crate::samples::close_minute(&context, minute * MINUTE_MS).await?;
+
         let mut samples = context.history.samples();
         samples.capacity.record(minute, [(String::new(), usage.capacity)].into());
         samples.allocated.record(minute, allocating.map(|row| (row.namespace, row.allocated)).collect());

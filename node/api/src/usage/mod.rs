@@ -2,13 +2,14 @@
 //!
 //! `meter` measures this machine's tasks and `disk` their data, and `tree` sums the measurements of many machines.
 //! `history` reports the samples of the last hour, and `machine` those of one machine. `advice` recommends
-//! reservations.
+//! reservations, and `samples` reports the last day of an app's services.
 
 pub mod advice;
 mod disk;
 pub mod history;
 pub mod machine;
 mod meter;
+pub mod samples;
 mod tree;
 
 use std::collections::BTreeSet;

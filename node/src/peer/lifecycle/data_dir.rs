@@ -16,7 +16,7 @@ const RETIRED_FILE: &str = "retired";
 /// Exists while a cluster's files are being archived. Contains the archive's name.
 const ARCHIVING_FILE: &str = "giving-up";
 /// The files that belong to one cluster membership. They are archived together.
-const MEMBERSHIP_FILES: [&str; 11] = [
+const MEMBERSHIP_FILES: [&str; 12] = [
     FORMAT_FILE,
     "identity.key",
     "cluster.cbor",
@@ -27,6 +27,7 @@ const MEMBERSHIP_FILES: [&str; 11] = [
     "peers.cbor",
     "audit",
     "history",
+    rialto_node_samples::DIRECTORY,
     super::task_range::FILE,
 ];
 
@@ -114,8 +115,8 @@ impl DataDir {
         }
     }
 
-    /// Archives the identity, ledger, lock log, audit log, history and peer addresses, so that the machine can join
-    /// another cluster. Returns the archive's path. Images and logs stay. If this is interrupted, the next
+    /// Archives the identity, ledger, lock log, audit log, history, samples and peer addresses, so that the machine can
+    /// join another cluster. Returns the archive's path. Images and logs stay. If this is interrupted, the next
     /// [`DataDir::take`] finishes it.
     pub fn put_aside(&self, name: &str) -> Result<PathBuf, DataDirError> {
         let aside = archive_in(&self.path, name);

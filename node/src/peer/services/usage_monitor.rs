@@ -1,10 +1,14 @@
-//! Measures the CPU and the memory that this machine's tasks use, and reports them to the brain.
+//! Measures the CPU and the memory that this machine's tasks use, and reports them to the brain and to the samples
+//! of the last day.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rialto_node_executor::{Sessions, Usage, UsageSample};
 use rialto_node_runner::{Failure, Name, OrClosed, succeeded};
+use rialto_node_samples::Samples;
+use rialto_node_workers::samples::record_usage;
 use rialto_protocol::base::ids::ClaimId;
 use rialto_protocol::model::sample::{MachineSample, TaskSample};
 use rialto_protocol::{Event, Input};
@@ -24,11 +28,12 @@ const CHANGE_PAUSE: Duration = Duration::from_secs(1);
 const FALL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Measures until the brain stops. While the machine has no task, it waits for a change.
-pub fn start(cx: &Context, sessions: Sessions) {
-    cx.lasting().supervise(Name::Usage, sessions, |cx, sessions| Box::pin(run(cx, sessions)));
+pub fn start(cx: &Context, sessions: Sessions, samples: Arc<Samples>) {
+    cx.lasting()
+        .supervise(Name::Usage, (sessions, samples), |cx, (sessions, samples)| Box::pin(run(cx, sessions, samples)));
 }
 
-async fn run(cx: &Context, sessions: &Sessions) -> Result<(), Failure> {
+async fn run(cx: &Context, sessions: &Sessions, samples: &Samples) -> Result<(), Failure> {
     let mut changes = cx.handle.changes();
     let (mut machine, mut autoscaled) = (MachineMeter::default(), AutoscaleMeter::default());
     let (mut sampled_at, mut has_fallen) = (None::<Instant>, false);
@@ -40,12 +45,17 @@ async fn run(cx: &Context, sessions: &Sessions) -> Result<(), Failure> {
         let mut due = None;
         if let Some(interval) = interval {
             if has_fallen || sampled_at.is_none_or(|at| at + interval <= now) {
-                let mut sample = machine.sample(sessions.usage().await, sessions.memory_available().await, now);
+                let usage = sessions.usage().await;
+                let mut sample = machine.sample(&usage, sessions.memory_available().await, now);
                 let kills = sessions.review_memory().await;
                 for task in &mut sample.tasks {
                     task.oom_kills = kills.get(&task.claim).copied().unwrap_or(0);
                 }
+
+                // The brain comes first, because it may have to evict a task.
+                let tasks = sample.tasks.clone();
                 cx.send(Input::Sample(Box::new(sample))).await?;
+                record_usage(samples, &cx.handle, tasks, &usage).await?;
                 sampled_at = Some(now);
             }
             due = sampled_at.map(|at| at + interval);
@@ -81,7 +91,7 @@ struct Window {
 }
 
 impl MachineMeter {
-    fn sample(&mut self, usage: Vec<Usage>, memory_available: Option<u64>, now: Instant) -> MachineSample {
+    fn sample(&mut self, usage: &[Usage], memory_available: Option<u64>, now: Instant) -> MachineSample {
         let (earlier, mut tasks) = (std::mem::take(&mut self.windows), Vec::new());
         for task in usage {
             let next = |last_millis| Window { since: now, cpu_us: task.cpu_us, last_millis };
@@ -139,7 +149,7 @@ mod tests {
         let (mut meter, start) = (MachineMeter::default(), Instant::now());
         let mut sample = |ran_ms, cpu_ms: u64, memory_bytes| {
             let usage = Usage { ran_ms, cpu_us: cpu_ms * 1_000, memory_bytes, ..Usage::default() };
-            let sample = meter.sample(vec![usage], None, start + Duration::from_millis(ran_ms));
+            let sample = meter.sample(&[usage], None, start + Duration::from_millis(ran_ms));
             sample.tasks.first().map(|task| (task.cpu_millis, task.memory_bytes))
         };
         assert_eq!(sample(100, 100, 1), None, "the task has just started");

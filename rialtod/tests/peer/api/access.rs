@@ -52,6 +52,7 @@ const EXPECTED: &str = "
     POST   /v1/apps/{app}/run                 deployer
     GET    /v1/apps/{app}/runs                viewer
     POST   /v1/apps/{app}/scale               deployer
+    GET    /v1/apps/{app}/samples             viewer   peer
     GET    /v1/apps/{app}/schedules           viewer
     GET    /v1/apps/{app}/secrets             viewer
     POST   /v1/apps/{app}/start               deployer

@@ -13,5 +13,6 @@ mod metrics;
 mod openapi;
 mod overload;
 mod results;
+mod samples;
 mod tenants;
 mod tokens;
