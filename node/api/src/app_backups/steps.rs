@@ -20,6 +20,7 @@ use tokio_util::io::StreamReader;
 
 use super::{Audience, prefixed};
 use crate::apps::admission::{Secrets, until_not_busy};
+use crate::apps::precondition::Precondition;
 use crate::http::error::Problem;
 use crate::http::extract::{Json, NoOptions, Options, Segment};
 use crate::http::forward::error_response;
@@ -89,7 +90,8 @@ pub async fn deploy(api: &Shared, app: &str, spec: &AppSpec, secrets: Secrets) -
 
 pub async fn deploy_as(api: &Shared, id: ChangeId, app: &str, spec: &AppSpec, secrets: Secrets) -> Result<(), Problem> {
     let body = DeployBody { change: id.hex(), spec: spec.clone(), resolve: false, asked: true };
-    until_not_busy(|| apps::deploy_with(api.clone(), app.into(), body.clone(), secrets.clone())).await.map(drop)
+    let deploy = || apps::deploy_with(api.clone(), app.into(), body.clone(), secrets.clone(), Precondition::default());
+    until_not_busy(deploy).await.map(drop)
 }
 
 pub async fn change(api: &Shared, id: ChangeId, app: &str, action: ServiceAction) -> Result<(), Problem> {

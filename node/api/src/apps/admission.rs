@@ -15,6 +15,7 @@ use rialto_protocol::model::AppSpec;
 use rialto_protocol::wire::PROTOCOL_V6;
 use tracing::Instrument;
 
+use super::precondition::Precondition;
 use super::validate::{check_app_name, check_spec};
 use super::{HOST, Load, deploy_services, placement_error};
 use crate::Shared;
@@ -87,7 +88,7 @@ pub async fn deploy(
     keep_jobs(&api, &app, &mut spec).await?;
     let is_large = secrets.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > BODY_BYTES_MAX;
     let body = DeployBody { change, spec, resolve: false, asked: true };
-    let work = deploy_services(api, app, body, secrets, services, Load::Check);
+    let work = deploy_services(api, app, body, secrets, services, Load::Check, Precondition::default());
     if !is_large {
         drop(slot);
         return work.await;

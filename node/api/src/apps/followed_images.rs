@@ -8,6 +8,7 @@ use rialto_protocol::api::DeployBody;
 use rialto_protocol::model::AppSpec;
 
 use super::admission::keep_jobs;
+use super::precondition::Precondition;
 use super::resolve::Lookups;
 use super::{Load, deploy_services};
 use crate::{Api, Problem, Shared};
@@ -37,7 +38,9 @@ pub async fn deploy(
     let detail = digests.collect::<Vec<_>>().join(", ");
     let body = DeployBody { change: new_change().hex(), spec, resolve: false, asked: true };
     // This may be the undoing of a failed image. An overload postpones the lookup instead.
-    let result = deploy_services(api.clone(), app.into(), body, Vec::new(), services, Load::Ignore).await;
+    let result =
+        deploy_services(api.clone(), app.into(), body, Vec::new(), services, Load::Ignore, Precondition::default())
+            .await;
     api.audit
         .begin(AUTHOR, "apps.deploy")
         .namespace(namespace)

@@ -3,6 +3,7 @@
 //! - `validate` checks app specs and names.
 //! - `resolve` pins image names to digests before a deploy, and `missing_images` rejects names that do not exist.
 //! - `admission` checks a deploy in advance, and sets its secrets only if it is accepted.
+//! - `precondition` refuses a deploy whose plan is outdated.
 //! - `overload` refuses new work while this peer is overloaded.
 //! - `image_volumes` notes the anonymous volumes that images declare.
 //! - `rollouts` controls rolling updates, `runs` starts one-off runs, and `stops` stops and starts services.
@@ -20,6 +21,7 @@ pub mod image_volumes;
 pub mod job_runs;
 mod missing_images;
 mod overload;
+pub mod precondition;
 pub mod resolve;
 pub mod results;
 pub mod retry;
@@ -58,6 +60,7 @@ use crate::tasks::progress::{Target, has_ended, is_finished, is_running, is_want
 use crate::tasks::watch::AppSnapshot;
 use crate::tasks::{Until, wait as wait_for};
 use admission::Secrets;
+use precondition::Precondition;
 use validate::{check_app_name, check_replicas, check_service_name, check_spec};
 
 /// The pseudo-image that runs the host's own programs. Every machine has it.
@@ -86,7 +89,7 @@ pub async fn deploy(
     extract::Json(mut body): extract::Json<DeployBody>,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
     admission::keep_jobs(&api, &app, &mut body.spec).await?;
-    deploy_services(api, app, body, Secrets::new(), Vec::new(), Load::Check).await
+    deploy_services(api, app, body, Secrets::new(), Vec::new(), Load::Check, Precondition::default()).await
 }
 
 /// Whether an overloaded peer may refuse a deploy.
@@ -103,8 +106,9 @@ pub async fn deploy_with(
     app: String,
     body: DeployBody,
     secrets: Secrets,
+    precondition: Precondition,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    deploy_services(api, app, body, secrets, Vec::new(), Load::Ignore).await
+    deploy_services(api, app, body, secrets, Vec::new(), Load::Ignore, precondition).await
 }
 
 /// Adds what a deploy changes to its entry in the audit log.
@@ -128,6 +132,7 @@ async fn deploy_services(
     secrets: Secrets,
     services: Vec<String>,
     load: Load,
+    precondition: Precondition,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
     check_app_name(&app)?;
     check_spec(&body.spec)?;
@@ -149,6 +154,9 @@ async fn deploy_services(
     api.check_bind_mounts(&spec).await?;
     crate::routing::passwords::check_app(&api, &app, &spec, &secrets).await?;
     let warnings = crate::backup_secrets::check_deploy(&api, &app, &spec, &secrets).await?;
+
+    // The checks above can wait for registries and backup targets, so this one comes last.
+    precondition.check(&api, &app, &secrets).await?;
     audit_changes(&api, &app, &spec).await?;
     let mut answer = admission::commit(api, change, app, spec, secrets, services).await?;
     answer.0.data.remarks.extend(remarks);

@@ -22,6 +22,7 @@ use super::paths::{self, LocalPaths};
 use super::upload::{ComposeUpload, Files, OUTSIDE, join};
 use crate::Shared;
 use crate::apps::no_such_app;
+use crate::apps::precondition::Precondition;
 use crate::apps::validate::{SPEC_BYTES_MAX, check_app_name, check_spec};
 use crate::http::error::Problem;
 
@@ -52,6 +53,7 @@ pub struct LoadedApp {
     pub has_implicit_name: bool,
     /// Whether this is a definition without edits. A deploy would still follow new images and secrets, so none is made.
     pub is_unchanged: bool,
+    pub precondition: Precondition,
 }
 
 /// The errors and warnings of an upload.
@@ -172,6 +174,10 @@ fn read(
         // The definition itself replaces neither a shipped file of its name nor the project's directory.
         let is_new = |path: String| !path.is_empty() && path != first && files.exists(&path);
         keep_shipped(&mut spec, &update.deployed, &|source| join(&first, source).is_some_and(is_new));
+        if upload.only_new_secrets {
+            // No other declaration refers to a stored secret of the app without setting it.
+            secrets.retain(|_, source| !matches!(source, Content::File(path) if content(&files, "", path).is_err()));
+        }
         update.keep_secrets(&mut secrets);
     }
     let secrets = read_secrets(&files, &app, secrets, report);
@@ -206,6 +212,7 @@ fn read(
         resolve: upload.resolve,
         has_implicit_name,
         is_unchanged,
+        precondition: Precondition { version: upload.if_version, only_new_secrets: upload.only_new_secrets },
     }))
 }
 

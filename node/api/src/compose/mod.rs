@@ -182,12 +182,12 @@ pub async fn store(
     change: String,
     loaded: LoadedApp,
 ) -> Result<Json<Envelope<Changed>>, Problem> {
-    let LoadedApp { app, spec, secrets: values, paths, .. } = loaded;
+    let LoadedApp { app, spec, secrets: values, paths, precondition, .. } = loaded;
     let mut created = Vec::new();
     let deployed = async {
         let remarks = transfer::transfer(api, identity, &app, &spec, paths, &mut created).await?;
         let body = DeployBody { change, spec: spec.clone(), resolve: false, asked: true };
-        let mut changed = apps::deploy_with(api.clone(), app.clone(), body, values).await?;
+        let mut changed = apps::deploy_with(api.clone(), app.clone(), body, values, precondition).await?;
         // The plan has shown the secrets, so only the warnings remain.
         changed.0.data.remarks = remarks;
         Ok::<_, Problem>(changed)
@@ -203,6 +203,7 @@ pub async fn store(
 /// The registries' responses are added to `lookups`.
 pub async fn admit(api: &Shared, loaded: &mut LoadedApp, lookups: &mut Lookups) -> Result<(), Problem> {
     api.fetch_runs(&loaded.app).await;
+    loaded.precondition.check(api, &loaded.app, &loaded.secrets).await?;
     if loaded.is_unchanged {
         return Ok(());
     }

@@ -47,6 +47,11 @@ pub struct ComposeUpload {
     pub resolve: bool,
     /// The definition of `app` that the files were edited from. Only their differences from it are applied to the app.
     pub base: Option<String>,
+    /// The `version` of a definition. The upload is refused if the app has changed since that was read.
+    pub if_version: Option<String>,
+    /// Refuses the upload if a secret that it sets exists already. With `base`, a secret whose file the upload lacks is
+    /// then not set.
+    pub only_new_secrets: bool,
     /// Set for a commit, whose files are fetched once the parser has asked for them.
     #[serde(skip)]
     pub asked: Option<Arc<Asked>>,

@@ -96,6 +96,32 @@ async fn variables_come_only_from_the_upload() {
 }
 
 #[tokio::test]
+async fn an_upload_with_a_precondition_replaces_neither_a_later_change_nor_a_secret() {
+    let (api, _peer) = peer().await;
+    let with_secret = format!("{WEB}    secrets: [key]\nsecrets: {{key: {{file: key.txt}}}}\n");
+    assert_eq!(deploy(&api, &upload(&[("compose.yaml", WEB)])).await.0, 200);
+    let version = async || api.get("/v1/apps/shop/definition").await.1["version"].clone();
+
+    let mut mine = upload(&[("compose.yaml", &with_secret), ("key.txt", "mine")]);
+    mine["if_version"] = version().await;
+    mine["only_new_secrets"] = json!(true);
+    assert_eq!(plan(&api, &mine).await["errors"], json!([]));
+
+    let theirs = upload(&[("compose.yaml", &with_secret), ("key.txt", "theirs")]);
+    assert_eq!(deploy(&api, &theirs).await.0, 200);
+    let (status, answer) = deploy(&api, &mine).await;
+    assert_eq!((status, answer["where"].as_str()), (409, Some("if_version")), "{answer}");
+
+    mine["if_version"] = version().await;
+    let (status, answer) = deploy(&api, &mine).await;
+    assert_eq!((status, answer["where"].as_str()), (409, Some("only_new_secrets")), "{answer}");
+    assert_eq!(plan(&api, &theirs).await["plan"]["secrets"], Value::Null);
+
+    mine["only_new_secrets"] = json!(false);
+    assert_eq!(deploy(&api, &mine).await.0, 200);
+}
+
+#[tokio::test]
 async fn errors_and_warnings_name_their_file_and_line() {
     let (api, _peer) = peer().await;
     let other = "services:\n  api:\n    command: [wait]\n    build: .\n";

@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use super::QUEUE_TIMEOUT;
 use super::load::on_parser_thread;
 use crate::Shared;
-use crate::apps::no_such_app;
+use crate::apps::{no_such_app, precondition};
 use crate::http::error::Problem;
 use crate::http::extract::{NoOptions, Options, Segment};
 
@@ -41,6 +41,8 @@ const ATTEMPTS_MAX: usize = 8;
 pub struct Definition {
     /// The Compose file. It has no secret's value.
     text: String,
+    /// It changes with the app's settings. See `if_version` of an upload.
+    version: String,
 }
 
 pub async fn read(
@@ -53,8 +55,9 @@ pub async fn read(
     };
     let name = app.clone();
     let spec = api.read(move |view| view.app_spec(&name)).await?.ok_or_else(|| no_such_app(&app))?;
+    let version = precondition::version(&spec);
     let text = on_parser_thread(slot.into(), move || definition(&app, &spec)).await?;
-    api.answer_with(Definition { text }).await
+    api.answer_with(Definition { text, version }).await
 }
 
 /// Returns a file that the parser accepts. The API accepts some values that no file can have, and those are left out.
