@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 
-import { deploy, fault, lab, open, test, until } from "./harness.js";
+import { deploy, fault, lab, open, rialto, test, tokenFor, until } from "./harness.js";
 
 const APP = `
 name: moving
@@ -39,6 +39,7 @@ test("what if moves the tasks in the picture and changes nothing", async (t) => 
 });
 
 test("the cluster page shows a machine die and its tasks move", async (t) => {
+  await tokenFor("viewer", "default", "m3");
   const { page, token } = await open(t);
   const task = await page.locator("[data-machine=m3] [data-task^='moving.web']").first().getAttribute("data-task");
   await fault("power-off", "m3");
@@ -55,4 +56,21 @@ test("the cluster page shows a machine die and its tasks move", async (t) => {
   });
   assert.deepEqual(history.unanswered, ["m3"]);
   for (const point of history.points) assert.ok(point.capacity.cpu_millis >= 4000, JSON.stringify(point));
+});
+
+test("a dead machine is removed, and its tokens are kept", async (t) => {
+  const { page } = await open(t, { path: "/machines/m3" });
+  await page.getByRole("button", { name: "Remove", exact: true }).click();
+  const form = page.getByRole("dialog", { name: "Remove the machine m3?" });
+  await form.getByText(/tokens that it signed, for ada/).waitFor();
+  await form.getByText(/lock group/).waitFor();
+  await form.getByLabel("Keep the tokens that it signed").check();
+  await form.getByText(/invalidates the tokens/).waitFor({ state: "detached" });
+  await form.getByRole("button", { name: "Remove" }).click();
+  await page.getByText("Removed the machine m3").waitFor();
+
+  const machines = JSON.parse(await rialto(["-o", "json", "machine", "ls"]));
+  assert.ok(machines.every((/** @type {Api.MachineRow} */ row) => row.name !== "m3" || row.state === "left"));
+  const headers = { authorization: `Bearer ${await tokenFor("viewer", "default", "m3")}` };
+  assert.equal((await fetch(`${lab.machines.m1.url}/v1/apps`, { headers })).status, 200);
 });

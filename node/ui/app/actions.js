@@ -7,7 +7,11 @@ import { count } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { href, navigate } from "../core/router.js";
 import { can } from "../core/session.js";
-import { action } from "../core/widgets.js";
+import { action, button } from "../core/widgets.js";
+import { backupForm } from "../forms/backups.js";
+import { domainForm } from "../forms/domain.js";
+import { volumesOf } from "../forms/override.js";
+import { variableForm } from "../forms/variable.js";
 import { confirmRemoval } from "../workloads/remove.js";
 
 /** @param {Api.App} deployed */
@@ -22,6 +26,18 @@ export function appActions({ app, spec }) {
       action("Remove", () => remove(app), { icon: "trash", kind: "danger" }),
       h("a", { class: "button primary", href: href("/deploy", { app }) }, icon("upload"), "Update"),
     ]
+  );
+}
+
+/** The buttons that open the forms for an app's settings. @param {Api.App} deployed */
+export function settingActions(deployed) {
+  if (!can("deployer") || deployed.spec.single_run) return null;
+  return h(
+    "div",
+    { class: "row", key: "settings", role: "group", "aria-label": "Settings" },
+    button("Change a variable", () => variableForm(deployed)),
+    button("Add a domain", () => domainForm(deployed)),
+    volumesOf(deployed).length > 0 && action("Set up backups", () => backupForm(deployed)),
   );
 }
 

@@ -9,7 +9,7 @@ import { amounts } from "../workloads/amounts.js";
 import { explanationCard } from "../workloads/explain.js";
 import { routeColumns, routeKey } from "../workloads/routes.js";
 import { cells, current, detail, portChips, readiness, taskBadge } from "../workloads/tasks.js";
-import { serviceActions } from "./actions.js";
+import { serviceActions, settingActions } from "./actions.js";
 import { findingsCard } from "./findings.js";
 import { dependencyGraph } from "./graph.js";
 import { volumesCard } from "./volumes.js";
@@ -91,7 +91,7 @@ export function overview(app) {
   });
   const routeTable = table({ key: routeKey, empty: null, columns: routeColumns });
   const showVolumes = volumesCard(app);
-  return ({ app: { spec }, summary, tasks, explanation, nextRuns, routes, findings, volumes }) => {
+  return ({ app: deployed, summary, tasks, explanation, nextRuns, routes, findings, volumes }) => {
     const started = (/** @type {Api.TaskRow} */ row) => (row.accepted_at ? Date.parse(row.accepted_at) : Date.now());
     const scheduled = summary.services.flatMap(({ name, spec: { schedule, replicas } }) => {
       if (!schedule) return [];
@@ -101,7 +101,8 @@ export function overview(app) {
     const graph = dependencyGraph(app, summary.services);
     return [
       card("Services", services(summary.services)),
-      !spec.single_run && findingsCard(findings),
+      settingActions(deployed),
+      !deployed.spec.single_run && findingsCard(findings, deployed),
       showVolumes(volumes),
       routes.length > 0 && card("Routes", routeTable(routes)),
       explanationCard(explanation),

@@ -5,6 +5,7 @@ import { field, formDialog } from "../core/dialog.js";
 import { h } from "../core/dom.js";
 import { can } from "../core/session.js";
 import { action, button } from "../core/widgets.js";
+import { removeMachine } from "../forms/machine-removal.js";
 import { drainDialog, forceDrainDialog } from "./drain.js";
 
 /** The label in which a peer reports its builder's version. Users cannot change it. */
@@ -22,8 +23,11 @@ export function labelsOf(machine) {
 
 /** @param {Api.MachineRow} machine @param {{small?: boolean}} [options] */
 export function machineActions(machine, options) {
-  // Only the machine itself can write its record.
-  if (!can("cluster") || machine.state === "down" || machine.state === "left") return null;
+  if (!can("cluster") || machine.state === "left") return null;
+
+  // Only the machine itself can write its record, so a dead one can only be removed.
+  if (machine.state === "down") return [action("Remove", () => removeMachine(machine), { ...options, kind: "danger" })];
+
   const undrain = async () => {
     await api.post(path`/v1/machines/${machine.id}/undrain`);
     return `${machine.name} accepts tasks again`;
