@@ -132,10 +132,10 @@ pub fn confirm(binaries: &Binaries, recorded: &Facts) -> Result<Facts> {
                     let output = probe(binaries, &format!("{parent} {alias} -h"))?;
                     output.code == 0 && output.stdout == short_help
                 }
-                // A required argument may become optional, because every command line that gives it still works.
-                Some(("argument", _)) => {
-                    shown.contains(fact) || shown.contains(&fact.replace(" required", " optional"))
-                }
+                // An argument may become optional or repeated, because every command line that gives it still works.
+                Some(("argument", _)) => [fact.clone(), fact.replace(" required", " optional")]
+                    .iter()
+                    .any(|fact| shown.contains(fact) || shown.contains(&format!("{fact} repeated"))),
                 _ => shown.contains(fact),
             };
             confirmed.add(command, holds.then(|| fact.clone()));
