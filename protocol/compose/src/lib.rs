@@ -10,6 +10,8 @@
 //!    `unused`.
 //! 3. `parse` and `service` walk the tree, with one module per group of keys.
 //!
+//! `merged` and `printed` write the tree of step 2 as one file.
+//!
 //! The table in `keys` gives the support status of every key, and [`describe`] generates the reference from it. The
 //! parser reports all errors at once, up to [`PROBLEMS_MAX`]. It performs no I/O: the caller supplies files and
 //! variables through [`Inputs`].
@@ -44,6 +46,7 @@ pub mod local_paths;
 mod local_volumes;
 mod logging;
 mod merge;
+mod merged;
 mod metadata;
 mod mount_options;
 mod names;
@@ -54,6 +57,7 @@ mod parse;
 mod placement;
 mod ports;
 mod positions;
+mod printed;
 mod problems;
 mod protection;
 mod quantity;
@@ -82,9 +86,10 @@ use crate::model::AppSpec;
 
 pub use inputs::{Inputs, NoInputs, Options, ReadError, Source};
 pub use networks::mode as network_mode;
-pub use parse::{label_like, load_files, named_files, parse};
+pub use parse::{label_like, load_and_merge, load_files, named_files, parse};
 pub use ports::port;
 pub use positions::Positions;
+pub use printed::MergedFile;
 pub use quantity::{cpus, cpus_limit, memory, memory_limit};
 pub use secrets::ToSet;
 #[doc(hidden)]

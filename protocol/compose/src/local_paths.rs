@@ -57,6 +57,11 @@ impl Origin {
         Self { project: dir(reader.first), own: dir(at) }
     }
 
+    /// Whether the file's paths are already relative to the first file.
+    pub fn is_project(&self) -> bool {
+        self.own == self.project
+    }
+
     /// Normalizes a path that starts with `~` or is relative, and makes it relative to the first file.
     pub fn locate(&self, path: &str) -> Result<String, String> {
         if let Some(rest) = path.strip_prefix('~') {

@@ -7,12 +7,13 @@ use super::expansion::Expansion;
 use super::inputs::{Inputs, NoInputs, Options, Scope, Source};
 use super::keys::{self, Level};
 use super::mount_options::Backing;
+use super::printed::MergedFile;
 use super::problems::Problems;
 use super::quantity::shown;
 use super::secrets::ToSet;
 use super::static_addresses::StaticAddresses;
 use super::tree::{Entry, Node, Position, Value};
-use super::{AppFile, Problem, depends, load, names, networks, secrets, service, sidecar, volumes};
+use super::{AppFile, Problem, depends, load, merged, names, networks, secrets, service, sidecar, volumes};
 use crate::base::codec::encode;
 use crate::model::container::OPTIONS_MAX;
 use crate::model::limits::{REPLICAS_MAX, SERVICES_MAX};
@@ -48,10 +49,36 @@ pub fn parse(text: &str, file: &str) -> Result<AppFile, Vec<Problem>> {
 pub fn load_files(files: Vec<Source>, options: &Options, inputs: &dyn Inputs) -> Result<AppFile, Vec<Problem>> {
     let mut reader = Reader::new(inputs, options);
     let found = load::load(&mut reader, files).and_then(|root| reader.app(root));
+    conclude(reader, found)
+}
+
+/// Like [`load_files`], and also returns the files as one.
+///
+/// # Errors
+///
+/// As for [`load_files`].
+pub fn load_and_merge(
+    files: Vec<Source>,
+    options: &Options,
+    inputs: &dyn Inputs,
+) -> Result<(AppFile, MergedFile), Vec<Problem>> {
+    let mut reader = Reader::new(inputs, options);
+    let Some(root) = load::load(&mut reader, files) else {
+        return Err(conclude(reader, None).err().unwrap_or_default());
+    };
+    let found = reader.app(root.clone());
+
+    let nothing = AppSpec::default();
+    let file = merged::file(&mut reader, root, found.as_ref().map_or(&nothing, |app| &app.spec));
+    Ok((conclude(reader, found)?, file))
+}
+
+/// Returns the app with its warnings, or else the errors.
+fn conclude(mut reader: Reader, found: Option<AppFile>) -> Result<AppFile, Vec<Problem>> {
     if reader.scope.expansion.is_exceeded() {
         reader.error(reader.first, "", Expansion::message());
     }
-    if options.strict {
+    if reader.options.strict {
         reader.problems.append(&mut reader.warnings);
     }
     reader.warnings.append(&mut reader.notes);

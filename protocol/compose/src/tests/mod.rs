@@ -2,6 +2,7 @@
 
 mod expansion;
 mod gpus;
+mod merged;
 mod networks;
 mod ports;
 mod positions;
