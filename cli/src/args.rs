@@ -60,7 +60,7 @@ use rialto_protocol::compose;
 
 pub use addresses::Address;
 pub use app_backups::{BackupPlace, Drill, RestoreApp};
-pub use apps::{AppFiles, Deploy, Down, Plan, Restart, Start, Until, Wait};
+pub use apps::{AppFiles, Config, Deploy, Down, Plan, Restart, Start, Until, Wait};
 pub use audit::{Audit, AuditCommand};
 pub use backup::{Backup, Backups, BackupsOf, EnableBackups};
 pub use batch::RunBatch;
@@ -95,7 +95,7 @@ pub use sources::{Source, SourceSettings, SourceWait};
 pub use tasks::{Logs, Ps};
 pub use tokens::{Token, TokenCreate, Whoami};
 pub use top::{Top, TopOrder};
-pub use traps::{misspelt_group, misused_output, trap};
+pub use traps::{misspelt_group, misused_output, trap, verb_as_file};
 pub use ui::Ui;
 pub use upgrade::{Upgrade, UpgradeAction};
 pub use volumes::{MoveVolume, OneVolume, PromoteVolume, Secret, SecretValue, Volume};
@@ -148,6 +148,7 @@ pub enum CliCommand {
     Run(Box<Run>),
     Deploy(Deploy),
     Plan(Plan),
+    Config(Config),
     Check(Box<Check>),
     Ps(Ps),
     #[command(subcommand)]

@@ -23,6 +23,7 @@ mod prompt;
 mod service;
 mod table;
 mod terminal;
+mod unread_input;
 mod whole_lines;
 
 use std::process::ExitCode;
@@ -49,6 +50,9 @@ pub fn main(version: &'static str) -> ExitCode {
             };
         }
     };
+    if let Some(failure) = args::verb_as_file(&args) {
+        return fail(failure, false);
+    }
     args::trap(&args).into_iter().for_each(output::report);
     let of_run = args.subcommand.runs_program();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {

@@ -43,11 +43,27 @@ impl<'a> Name<'a> {
         Self { whole: &self.whole[..end], slot: None, ..self }
     }
 
+    /// Returns whether `other` names the same object or a part of it.
+    pub fn includes(&self, other: &str) -> bool {
+        other.strip_prefix(self.whole).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+    }
+
     /// Returns whether the event's subject is the named object or a part of it.
     pub fn concerns(&self, event: &AppEvent) -> bool {
-        let of_part = |rest: &str| rest.is_empty() || rest.starts_with('.');
-        self.service.is_none() || event.subject.strip_prefix(self.whole).is_some_and(of_part)
+        self.service.is_none() || self.includes(&event.subject)
     }
+}
+
+/// Drops each name that is repeated, or that another one includes.
+pub fn distinct(names: &[String]) -> Vec<&str> {
+    let mut kept: Vec<&str> = Vec::new();
+    for name in names {
+        if !kept.iter().any(|known| Name::of(known).includes(name)) {
+            kept.retain(|known| !Name::of(name).includes(known));
+            kept.push(name);
+        }
+    }
+    kept
 }
 
 /// Lists services that the API names `APP/SERVICE` as commands take them, `APP.SERVICE`.
@@ -71,6 +87,12 @@ mod tests {
         for (whole, service) in [("shop", "shop"), ("shop.web", "shop.web"), ("shop.web.03:00:00.5", "shop.web")] {
             assert_eq!(Name::of(whole).without_slot(), Name::of(service), "{whole}");
         }
+    }
+
+    #[test]
+    fn overlapping_names_count_once() {
+        let names = ["a.web.1", "a.webhook", "a.web", "b", "b.db", "a.webhook"].map(String::from);
+        assert_eq!(distinct(&names), ["a.webhook", "a.web", "b"]);
     }
 
     #[test]

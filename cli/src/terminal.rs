@@ -3,14 +3,27 @@
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::os::fd::AsFd;
 
+use nix::errno::Errno;
 use nix::libc;
 use nix::sys::termios::{LocalFlags, SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
+use nix::unistd::{getpid, tcgetpgrp};
 use rialto_protocol::api::session::{FRAME_BYTES_MAX, Size};
 use tokio::sync::mpsc;
 
 /// Returns whether stdin and stdout are both terminals.
 pub fn is_there() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal()
+}
+
+/// Returns whether a user has typed this command at a terminal, without a redirection and in the foreground. A shell
+/// makes such a command the leader of the terminal's process group. In a script, the script is the leader.
+pub fn is_ours() -> bool {
+    let leads = match tcgetpgrp(io::stdin()) {
+        Ok(leader) => leader == getpid(),
+        // A program has opened the terminal just for this process, without job control.
+        Err(error) => error == Errno::ENOTTY,
+    };
+    leads && is_there() && io::stderr().is_terminal()
 }
 
 /// Returns the terminal size of stdout or stderr, or 80 by 24 if neither has one.

@@ -83,6 +83,17 @@ fn compose_habits_work() {
     terminal.press("test -t 0 && exit 5\n");
     assert_eq!(terminal.code(), 5);
 
+    let mut terminal = Terminal::begin(machine, 91, 27, &["exec", "shop.db", "sh", "-c", "echo ready; exec sh"]);
+    terminal.until_shown("ready");
+    terminal.press("test -t 0 && exit 6\n");
+    assert_eq!(terminal.code(), 6);
+
+    // Two restarts in one app both hold, and the list leaves out the tasks that they have replaced.
+    let restarts = data("restart db vault");
+    assert_eq!([&restarts[0]["result"]["state"], &restarts[1]["result"]["state"]], ["succeeded"; 2]);
+    let table = cli("ps db vault").ok().unwrap().stdout;
+    assert_eq!((table.lines().count(), table.matches("running").count()), (3, 2), "{table}");
+
     // A changed secret restarts only the service that is deployed.
     let web = spec("web");
     write("compose.yaml", &file.replace("VERSION: one", "VERSION: two"));

@@ -125,6 +125,24 @@ pub struct Plan {
     pub show_secrets: bool,
 }
 
+/// Print an app's Compose files as one file.
+#[derive(Debug, Group)]
+#[command(after_help = "\
+Examples:
+  rialto config                              # the files that a deploy would read here
+  rialto config -f base.yaml -f more.yaml
+  rialto config --profile debug >whole.yaml
+
+The command needs no peer. It resolves overrides, `include`, `extends`, profiles, variables and
+`env_file`. Saved beside the first Compose file, the output deploys the same app.
+
+The output has the values of variables, which may be passwords. It names the source of each secret,
+and never has its content.")]
+pub struct Config {
+    #[command(flatten)]
+    pub files: AppFiles,
+}
+
 /// Remove an app, by default the one in the local Compose file.
 #[derive(Debug, Group)]
 #[command(after_help = "\
@@ -142,21 +160,24 @@ pub struct Down {
     pub yes: bool,
 }
 
-/// Restart the tasks of an app or a service, or one task.
+/// Restart the tasks of apps or services, or single tasks.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
-  rialto restart shop.web
+  rialto restart web worker    # two services of the Compose file in the current directory
   rialto restart shop          # every service
   rialto restart shop.web.2    # one task, which may start on another machine
   rialto restart shop --detach
 
 A service is restarted by a rollout, as if it had been changed. The command waits until the new
-tasks are ready. A job's task that has ended runs again alone.")]
+tasks are ready. A job's task that has ended runs again alone.
+
+With several names, a wrong one restarts nothing. Services restart side by side, and single tasks
+one after another. The exit code is 0 only if every restart succeeds, and `-o json` prints a list.")]
 pub struct Restart {
-    /// App, service or task, or the claim ID of one copy of a task [default: the app of the Compose file here].
+    /// Apps, services or tasks, or the claim ID of one copy of a task [default: the app of the Compose file here].
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
-    pub name: Option<String>,
+    pub names: Vec<String>,
     /// Do not wait for the new tasks to run.
     #[arg(short, long)]
     pub detach: bool,

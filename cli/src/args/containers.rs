@@ -8,10 +8,13 @@ use super::{Variable, variable};
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
+  rialto exec web sh                         # a shell in a service of the Compose file here
+  rialto exec -T db psql < dump              # forward stdin
   rialto exec shop.web.1 -- ls -l /
-  rialto exec -it shop.web.1 -- sh           # an interactive shell
-  rialto exec -i shop.db.1 -- psql < dump    # forward stdin
   rialto exec -u root -e A=1 shop.web id     # the slot is optional if the service has one task
+
+Typed at a terminal without redirections, the command gets that terminal. In a script, it gets a
+terminal only with -it, and input only with -i or -T. Rialto warns of input that it leaves unread.
 
 The task may be on any machine. The command runs with the container's user, limits and
 capabilities, and `rialto` exits with its exit code: 126 if it could not be started, 127 if it was
@@ -23,6 +26,9 @@ pub struct Exec {
     /// Allocate a pseudo-terminal.
     #[arg(short, long)]
     pub tty: bool,
+    /// Forward stdin and allocate no terminal, as in Compose.
+    #[arg(short = 'T', long, alias = "no-TTY", conflicts_with = "tty")]
+    pub no_tty: bool,
     /// Run as `USER[:GROUP]`, given as names in the container or as numeric IDs.
     #[arg(short, long, value_name = "USER")]
     pub user: Option<String>,

@@ -13,7 +13,13 @@ use super::{Args, CliCommand, frequent, regular, run};
 
 /// The headings of `rialto --help` and the commands under each, in display order.
 pub(super) const HEADINGS: &[(&str, &[&str])] = &[
-    ("Apps", &["deploy", "plan", "check", "app", "inspect", "scale", "restart", "stop", "start", "rm", "down", "wait"]),
+    (
+        "Apps",
+        &[
+            "deploy", "plan", "config", "check", "app", "inspect", "scale", "restart", "stop", "start", "rm", "down",
+            "wait",
+        ],
+    ),
     ("Revisions", &["history", "rollback", "rollout", "source"]),
     ("Web traffic", &["route", "address"]),
     (
@@ -66,11 +72,11 @@ const EVERYDAY: [(&str, &str); 16] = [
     ("plan", "Show the changes that a deploy would make"),
     ("check", "Say whether an app is safe, and how to make it so"),
     ("ps", "List tasks"),
-    ("logs", "Print the output of a task, a service or an app"),
+    ("logs", "Print the output of tasks, services or apps"),
     ("exec", "Run a command in a task"),
     ("run", "Run a container somewhere in the cluster"),
     ("scale", "Set the number of replicas of a service"),
-    ("restart", "Restart an app, a service or a task"),
+    ("restart", "Restart apps, services or tasks"),
     ("rollback", "Return an app or a service to an earlier revision"),
     ("rm", "Remove apps"),
     ("status", "Show a summary of the cluster"),

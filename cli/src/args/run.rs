@@ -39,8 +39,8 @@ pub struct Run {
     /// if you have one. A slot selects the replica whose volumes it mounts.
     #[arg(long, value_name = "APP.SERVICE[.SLOT]")]
     pub service: Option<String>,
-    /// With `--service`, allocate no terminal.
-    #[arg(short = 'T', long, conflicts_with_all = ["tty", "image"])]
+    /// Pass standard input and allocate no terminal, as in Compose.
+    #[arg(short = 'T', long, conflicts_with = "tty")]
     pub no_tty: bool,
     /// Name of the run [default: `run-` and a random suffix].
     #[arg(long)]

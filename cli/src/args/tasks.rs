@@ -4,41 +4,48 @@ use clap::Args as Group;
 
 use crate::human;
 
-/// List live tasks and the last 100 finished ones.
+/// List the tasks that run, wait or have failed.
 #[derive(Debug, Group)]
 #[command(
     alias = "ls",
     after_help = "\
 Examples:
-  rialto ps
+  rialto ps                 # the app of the Compose file here, or else all apps
+  rialto ps web db          # two services of that file
   rialto ps shop            # one app
-  rialto ps shop.web -a     # one service, with all retained finished tasks
-  rialto ps shop.web.1      # one task
+  rialto ps shop.web -a     # one service, with its history
   rialto ps --watch shop    # refresh until Ctrl-C
-  rialto ps -o json         # for scripts"
+  rialto ps -o json         # for scripts
+
+The table leaves out tasks that were replaced, were stopped or have succeeded. It shows a build or
+a system task only if it waits or has failed. A name without such tasks shows how its last ones ended.
+
+JSON has the live tasks and the last 100 finished ones. Without a name, it has those of all apps,
+also in a project's directory."
 )]
 pub struct Ps {
-    /// Show only this app, service or task.
+    /// Show only these apps, services or tasks.
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
-    pub name: Option<String>,
-    /// Show all finished tasks that are retained (for one hour), including system tasks.
+    pub names: Vec<String>,
+    /// Also show builds, system tasks and all finished tasks that are retained (for one hour).
     #[arg(short, long)]
     pub all: bool,
-    /// Show the tasks of every namespace that you have access to.
-    #[arg(short = 'A', long, conflicts_with = "name")]
+    /// Show all apps of every namespace that you have access to.
+    #[arg(short = 'A', long, conflicts_with = "names")]
     pub all_namespaces: bool,
     /// Refresh the list on every event, until Ctrl-C.
     #[arg(short, long)]
     pub watch: bool,
 }
 
-/// Print the output of a task, a service or an app.
+/// Print the output of tasks, services or apps.
 #[derive(Debug, Group)]
 #[command(after_help = "\
 Examples:
+  rialto logs                        # the app of the Compose file in the current directory
+  rialto logs web worker             # two services of that file
   rialto logs shop.web.1             # one task
   rialto logs -f shop.web            # follow all tasks of a service
-  rialto logs web                    # a service of the Compose file in the current directory
   rialto logs --tail 20 shop         # the last 20 lines of each task
   rialto logs --since 10m -t shop    # the last ten minutes, with timestamps
   rialto logs --previous shop.web.1  # the attempt before the last restart
@@ -76,7 +83,7 @@ pub struct Logs {
     /// Prefix each line with its timestamp.
     #[arg(short, long)]
     pub timestamps: bool,
-    /// App, service or task.
+    /// Apps, services or tasks [default: the app of the Compose file here].
     #[arg(value_name = "APP[.SERVICE[.SLOT]]")]
-    pub name: String,
+    pub names: Vec<String>,
 }

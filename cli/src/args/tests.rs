@@ -21,6 +21,7 @@ fn arguments_after_the_image_are_the_command() {
         ("run host -- true", "host", vec!["true"]),
         ("run host sh -c x -o json --memory", "host", vec!["sh", "-c", "x", "-o", "json", "--memory"]),
         ("run host --service x -T", "host", vec!["--service", "x", "-T"]),
+        ("run -T host cat", "host", vec!["cat"]),
         ("run host -e A=1 -T", "host", vec!["-T"]),
         ("run host -- --help", "host", vec!["--help"]),
         ("run host echo -- a", "host", vec!["echo", "--", "a"]),
@@ -45,7 +46,7 @@ fn all_arguments_after_a_service_are_the_command() {
         assert_eq!((run.service.as_deref(), &run.image), (Some("shop.web"), &None), "{line}");
         assert_eq!((run.command.join(" ").as_str(), run.detach), (command, false), "{line}");
     }
-    for line in ["run --service", "run --service a.b --bogus ls", "run -T host", "run -tT --service a.b"] {
+    for line in ["run --service", "run --service a.b --bogus ls", "run -tT --service a.b"] {
         assert!(read(line).is_err_and(|error| error.use_stderr()), "{line}");
     }
     assert!(read("run --service a.b --help").unwrap_err().to_string().contains("--no-tty"));
@@ -104,7 +105,7 @@ fn invalid_arguments_are_rejected() {
         "run --timeout 5s -d host",
         "run --retries -1 host",
         "run ../x",
-        "logs",
+        "exec -tT a.b sh",
         "logs --tail x a",
         "wait",
         "wait a --until never",

@@ -4,6 +4,7 @@ use std::io;
 
 use rialto_client::{Client, SessionReader, SessionWriter};
 use rialto_protocol::api::session::{Exec, Frame, Open};
+use rialto_protocol::model::container::Container;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
@@ -13,12 +14,32 @@ use crate::args::{self, Attach};
 use crate::exit::{self, Exit, Failure};
 use crate::output::{pass, report};
 use crate::terminal::{self, Raw};
+use crate::unread_input;
 
 /// The key sequence that detaches from a terminal: Ctrl-P, Ctrl-Q.
 pub const DETACH: [u8; 2] = [0x10, 0x11];
 
-pub async fn exec(client: &Client, exec: args::Exec) -> Result<Exit, Failure> {
+pub async fn exec(client: &Client, mut exec: args::Exec) -> Result<Exit, Failure> {
+    // As in Compose, a user who types the command gets a terminal. A script gets none: its command might start a pager
+    // or wait for input.
+    let has_flags = exec.interactive || exec.tty || exec.no_tty;
+    if !has_flags && terminal::is_ours() {
+        exec.interactive = true;
+        exec.tty = true;
+    } else if !has_flags && exec.command.len() == 1 && terminal::is_there() {
+        // A program without arguments is often a shell, which would end at once without a word.
+        report("note: the command gets no input; add -it for a terminal");
+    }
+    exec.interactive |= exec.no_tty;
     check_terminal(exec.tty && exec.interactive)?;
+
+    if exec.interactive {
+        return run(client, exec).await;
+    }
+    unread_input::during(unread_input::ADD_FLAG, run(client, exec)).await
+}
+
+async fn run(client: &Client, exec: args::Exec) -> Result<Exit, Failure> {
     let environment = exec.env.iter().map(|variable| match &variable.value {
         Some(value) => format!("{}={value}", variable.name),
         None => format!("{}={}", variable.name, std::env::var(&variable.name).unwrap_or_default()),
@@ -58,10 +79,17 @@ pub async fn attach(client: &Client, attach: Attach) -> Result<Exit, Failure> {
     let app = attach.task.split('.').next().unwrap_or_default();
     let service = attach.task.split('.').nth(1);
     let spec = client.app(app).await.ok().map(|answer| answer.data.spec);
-    let tty = spec.is_some_and(|spec| {
-        let services = spec.services.iter().filter(|(name, _)| service.is_none_or(|service| service == *name));
-        services.into_iter().all(|(_, service)| service.container.tty)
-    });
+    let all_have = |setting: fn(&Container) -> bool| {
+        spec.as_ref().is_some_and(|spec| {
+            let mut services = spec.services.iter().filter(|(name, _)| service.is_none_or(|service| service == *name));
+            services.all(|(_, service)| setting(&service.container))
+        })
+    };
+    let tty = all_have(|container| container.tty);
+    if reads && all_have(|container| !container.stdin_open) && unread_input::is_offered() {
+        unread_input::warn("its service lacks `stdin_open: true`");
+    }
+
     let _raw = (tty && there && reads).then(Raw::begin).transpose()?;
     let mut input = reads.then(terminal::input);
     relay(reader, writer, &mut input, tty && there, Some(DETACH), forwarded(tty && there)?, pass).await

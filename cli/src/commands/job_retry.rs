@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rialto_client::{Client, Wait, new_change};
-use rialto_protocol::api::{JobRun, JobState, Retried, RetryBody, listed};
+use rialto_protocol::api::{JobRun, JobState, Retried, RetryBody, TaskRow, listed};
 use tokio::time::sleep;
 
 use super::deadline::{Deadline, follow_within};
@@ -59,13 +59,7 @@ pub async fn has_ended(client: &Client, task: Name<'_>) -> bool {
 }
 
 /// Runs a task that has ended again. Like any restart, it waits only until the task runs.
-pub async fn restart(
-    client: &Client,
-    out: Output,
-    task: Name<'_>,
-    detach: bool,
-    deadline: &Deadline,
-) -> Result<(), Failure> {
+pub async fn restart(client: &Client, task: Name<'_>, detach: bool, deadline: &Deadline) -> Result<TaskRow, Failure> {
     let mut body = RetryBody::default();
     body.with_succeeded = true;
     let retried = submit(client, task, body).await?;
@@ -90,8 +84,7 @@ pub async fn restart(
     }
 
     // The restart of a running task prints its row too.
-    let row = client.task(task.whole, None).await?.data;
-    out.data(&row, String::new)
+    Ok(client.task(task.whole, None).await?.data)
 }
 
 async fn submit(client: &Client, name: Name<'_>, mut body: RetryBody) -> Result<Retried, Failure> {

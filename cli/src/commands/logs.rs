@@ -1,6 +1,7 @@
 //! `rialto logs`: prints task output, merging several tasks by timestamp.
 
 mod search;
+mod streams;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,24 +11,31 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use rialto_client::{Client, Part};
 use rialto_operations::logs::Pattern;
-use rialto_protocol::api::{LogLine, TaskRow};
+use rialto_protocol::api::{ErrorCode, LogLine, TaskRow};
 use tokio::time::{Instant, timeout_at};
 
+use super::framework;
 use super::resume::LogPosition;
 use crate::args::{Format, Logs};
 use crate::exit::{self, Exit, Failure};
 use crate::human;
+use crate::name;
 use crate::output::{Output, pass, report};
 use crate::whole_lines::{IDLE_MAX, WholeLines};
+use streams::{Next, Stream, Streams};
 
 /// When following, the maximum time to buffer lines while a machine has not sent its backlog.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// For how long after its end a task's output is shown without `--all`.
 const RECENT: SignedDuration = SignedDuration::from_hours(1);
 
-/// Whether `rows` are those of one job, and only the outcome is left of a task that ended recently. Its output is in
+/// A name with the rows of its tasks.
+type Named<'a> = (&'a str, Vec<TaskRow>);
+
+/// Whether the rows are those of one job, and only the outcome is left of a task that ended recently. Its output is in
 /// the archive of its machine.
-async fn is_partly_archived(client: &Client, name: &str, rows: &[TaskRow]) -> Result<bool, Failure> {
+async fn is_partly_archived(client: &Client, named: &[Named<'_>]) -> Result<bool, Failure> {
+    let [(name, rows)] = named else { return Ok(false) };
     let Some(job) = rows.iter().find(|row| row.done) else { return Ok(false) };
     if rows.iter().any(|row| row.service != job.service) {
         return Ok(false);
@@ -43,8 +51,18 @@ async fn is_partly_archived(client: &Client, name: &str, rows: &[TaskRow]) -> Re
 pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Failure> {
     let pattern = logs.grep.as_ref().map(|text| Pattern::new(text, logs.ignore_case));
     let pattern = pattern.transpose().map_err(Failure::usage)?;
-    let rows = client.tasks(Some(&logs.name), false).await?.data.tasks;
-    let tasks: BTreeSet<&str> = rows.iter().map(|row| row.task.as_str()).collect();
+
+    // A name that another one includes is not read twice, but it must exist.
+    let names = name::distinct(&logs.names);
+    for covered in logs.names.iter().filter(|name| !names.contains(&name.as_str())) {
+        framework::check_name(client, name::Name::of(covered)).await?;
+    }
+    let mut named = Vec::new();
+    for name in &names {
+        named.push((*name, client.tasks(Some(name), false).await?.data.tasks));
+    }
+    let rows = named.iter().flat_map(|(_, rows)| rows);
+    let tasks: BTreeSet<&str> = rows.clone().map(|row| row.task.as_str()).collect();
 
     let now = Timestamp::now().as_millisecond().unsigned_abs();
     let ms = |moment: Option<human::Moment>| moment.map(|moment| moment.ms(now));
@@ -52,26 +70,17 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
     // There is nothing to follow if `--until` is in the past.
     let follows = logs.follow && part.until.is_none_or(|until| until > now);
 
-    let mut printer = Printer { out, many: tasks.len() > 1, timestamps: logs.timestamps, width: 0 };
+    let mut printer = Printer { out, many: tasks.len() > 1 || names.len() > 1, timestamps: logs.timestamps, width: 0 };
     let searches = logs.all || pattern.is_some() || part.since.is_some() || part.until.is_some();
     if !follows
         && !logs.previous
-        && (searches || is_partly_archived(client, &logs.name, &rows).await?)
-        && let Some(exit) = search::search(client, &logs, part, &tasks, &mut printer).await?
+        && (searches || is_partly_archived(client, &named).await?)
+        && let Some(exit) = search::search(client, &logs, &names, part, &tasks, &mut printer).await?
     {
         return Ok(exit);
     }
 
-    let older = format!("`rialto logs --all {}` also shows older output", logs.name);
-    let opened = if logs.previous {
-        client.previous_logs(&logs.name, part).await
-    } else {
-        client.logs(&logs.name, follows, part).await
-    };
-    let mut lines = opened.map_err(|error| hint_if_not_found(Failure::from(error), &older))?;
-    if !rows.is_empty() && rows.iter().all(|row| row.state == "exited" && row.started_at.is_none()) {
-        report(format!("{} finished a while ago; {older}", logs.name));
-    }
+    let mut streams = open(client, &named, logs.previous, follows, part, now).await?;
 
     let has_prefix = printer.has_prefix();
     let mut show = |line: &LogLine| show_matching(&mut printer, pattern.as_ref(), line);
@@ -81,41 +90,24 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
     let joins = !follows || is_json || has_prefix || pattern.is_some();
     let mut whole = WholeLines::default();
     let mut merger = if follows {
-        let started = rows.iter().filter(|row| row.started_at.is_some());
+        let started = rows.filter(|row| row.started_at.is_some());
         Merger::until_markers(started.map(|row| row.task.clone()).collect())
     } else {
         Merger::until_the_end()
     };
     let backlog_deadline = Instant::now() + BACKLOG_TIMEOUT;
 
-    let mut position = if follows && client.can_fail_over() { Some(LogPosition::new(part, now)) } else { None };
     let mut worst = Exit::Done;
     let ended = loop {
         // While output is held back, the wait for the next line has a time limit.
         let awaits_backlog = follows && merger.holds;
         let holds_partial_json = follows && is_json && pattern.is_none() && !whole.is_empty();
         let next = if awaits_backlog {
-            timeout_at(backlog_deadline, lines.next()).await
+            timeout_at(backlog_deadline, streams.next()).await
         } else if holds_partial_json {
-            timeout_at(Instant::now() + IDLE_MAX, lines.next()).await
+            timeout_at(Instant::now() + IDLE_MAX, streams.next()).await
         } else {
-            Ok(lines.next().await)
-        };
-
-        // Reopen an interrupted stream, and skip what it repeats.
-        let next = match (next, &mut position) {
-            (Ok(next), Some(position)) if LogPosition::is_interruption(&next) => {
-                match position.reopen(client, &logs.name).await {
-                    Ok(reopened) => lines = reopened,
-                    Err(error) => break Err(error),
-                }
-                continue;
-            }
-            (Ok(Ok(Some(line))), Some(position)) => match position.advance(line) {
-                Some(new) => Ok(Ok(Some(new))),
-                None => continue,
-            },
-            (next, _) => next,
+            Ok(streams.next().await)
         };
 
         // The outer `Err` is the time limit, which releases what was held back.
@@ -123,14 +115,20 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
             Err(_) if awaits_backlog => merger.release(),
             Err(_) => whole.flush(),
             Ok(Err(error)) => break Err(error),
-            Ok(Ok(None)) => break Ok(()),
-            Ok(Ok(Some(LogLine::Failed(problem)))) => {
+            Ok(Ok(Next::End)) => break Ok(()),
+            Ok(Ok(Next::Interrupted)) => match streams.reopen(client).await {
+                Ok(()) => continue,
+                Err(error) => break Err(error),
+            },
+            Ok(Ok(Next::Line(LogLine::Failed(problem)))) => {
                 worst = exit::of_code(problem.code);
                 report(format!("rialto: {}", problem.message));
                 continue;
             }
-            Ok(Ok(Some(line))) if joins => whole.add(line).into_iter().flat_map(|line| merger.add(line)).collect(),
-            Ok(Ok(Some(line))) => merger.add(line),
+            Ok(Ok(Next::Line(line))) if joins => {
+                whole.add(line).into_iter().flat_map(|line| merger.add(line)).collect()
+            }
+            Ok(Ok(Next::Line(line))) => merger.add(line),
         };
         ready.iter().try_for_each(&mut show)?;
     };
@@ -141,6 +139,40 @@ pub async fn logs(client: &Client, out: Output, logs: Logs) -> Result<Exit, Fail
     rest.iter().try_for_each(&mut show)?;
     ended?;
     Ok(worst)
+}
+
+/// Opens the log of each name, so that a wrong one fails before anything is printed.
+async fn open<'a>(
+    client: &Client,
+    named: &[Named<'a>],
+    previous: bool,
+    follows: bool,
+    part: Part,
+    now: u64,
+) -> Result<Streams<'a>, Failure> {
+    let mut streams = Vec::new();
+    for (index, (name, rows)) in named.iter().enumerate() {
+        let older = format!("`rialto logs --all {name}` also shows older output");
+        let opened =
+            if previous { client.previous_logs(name, part).await } else { client.logs(name, follows, part).await };
+
+        // As for a whole app, it is enough that one of the names has an earlier attempt.
+        let is_needed = !previous || rows.is_empty() || (streams.is_empty() && index + 1 == named.len());
+        let lines = match opened {
+            Err(error) if error.code() == Some(ErrorCode::NotFound) && !is_needed => {
+                report(format!("{name} has no previous attempt"));
+                continue;
+            }
+            opened => opened.map_err(|error| hint_if_not_found(Failure::from(error), &older))?,
+        };
+        if !rows.is_empty() && rows.iter().all(|row| row.state == "exited" && row.started_at.is_none()) {
+            report(format!("{name} finished a while ago; {older}"));
+        }
+
+        let position = (follows && client.can_fail_over()).then(|| LogPosition::new(part, now));
+        streams.push(Stream { name, lines, position });
+    }
+    Ok(Streams(streams))
 }
 
 /// Adds `hint` to a failure that says that something was not found.

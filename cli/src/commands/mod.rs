@@ -17,6 +17,7 @@ mod backup;
 mod backups;
 mod change;
 mod check;
+mod config;
 mod context;
 mod cp;
 mod deadline;
@@ -119,6 +120,9 @@ pub async fn perform(args: Args) -> Result<Exit, Failure> {
         && plan.offline
     {
         return plan::offline(out, plan).map(|()| Exit::Done);
+    }
+    if let CliCommand::Config(config) = &args.subcommand {
+        return config::config(out, config).map(|()| Exit::Done);
     }
     if let CliCommand::Check(check) = &args.subcommand
         && check.is_offline()
@@ -236,7 +240,7 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Doctor(doctor) => return doctor::doctor(&client, out, doctor).await,
         CliCommand::Ui(ui) => ui::ui(&client, out, ui).await?,
         CliCommand::Version(_) => version::version(&client, out).await?,
-        CliCommand::Completion(_) | CliCommand::Man(_) | CliCommand::Context(_) => {}
+        CliCommand::Completion(_) | CliCommand::Man(_) | CliCommand::Config(_) | CliCommand::Context(_) => {}
     }
     if !shows_machines && let Some((alive, known)) = client.minority() {
         crate::output::report(format!(

@@ -79,11 +79,11 @@ fn names(command: &mut CliCommand) -> Vec<(&mut String, usize)> {
         CliCommand::Job(Job::Fetch(fetch)) => vec![&mut fetch.name],
         CliCommand::Job(Job::Ls { name, .. }) => name.iter_mut().collect(),
         CliCommand::Job(Job::Retry(retry)) => vec![&mut retry.name],
-        CliCommand::Logs(logs) => vec![&mut logs.name],
+        CliCommand::Logs(logs) => logs.names.iter_mut().collect(),
         CliCommand::Port(port) => vec![&mut port.name],
         CliCommand::PortForward(forward) => vec![&mut forward.name],
-        CliCommand::Ps(ps) => ps.name.iter_mut().collect(),
-        CliCommand::Restart(restart) => restart.name.iter_mut().collect(),
+        CliCommand::Ps(ps) => ps.names.iter_mut().collect(),
+        CliCommand::Restart(restart) => restart.names.iter_mut().collect(),
         CliCommand::Rollout(Rollout::Status(status)) => vec![&mut status.target.name],
         CliCommand::Rollout(
             Rollout::Pause(target) | Rollout::Resume(target) | Rollout::Promote(target) | Rollout::Rollback(target),
@@ -146,7 +146,12 @@ async fn supply_app(client: &Client, command: &mut CliCommand) -> Result<(), Fai
         local_app(client, &AppFiles::default(), verb).await
     };
     match command {
-        CliCommand::Restart(restart) if restart.name.is_none() => restart.name = Some(local("restart").await?),
+        // A command that only reads may take the project from a directory above, as a deploy does.
+        CliCommand::Logs(logs) if logs.names.is_empty() && has_files().await => {
+            logs.names.push(checked_app(client, &AppFiles::default(), "logs").await?);
+        }
+        CliCommand::Logs(logs) if logs.names.is_empty() => logs.names.push(local("logs").await?),
+        CliCommand::Restart(restart) if restart.names.is_empty() => restart.names.push(local("restart").await?),
         CliCommand::Start(start) if start.names.is_empty() => start.names.push(local("start").await?),
         CliCommand::Stop(stop) if stop.names.is_empty() => stop.names.push(local("stop").await?),
         _ => {}
@@ -157,11 +162,34 @@ async fn supply_app(client: &Client, command: &mut CliCommand) -> Result<(), Fai
 /// Returns the app of the Compose files, unless it was deployed from another project. `verb` is the command.
 pub async fn local_app(client: &Client, files: &AppFiles, verb: &str) -> Result<String, Failure> {
     file::refuse_above(files)?;
+    checked_app(client, files, verb).await
+}
+
+async fn checked_app(client: &Client, files: &AppFiles, verb: &str) -> Result<String, Failure> {
     let loaded = file::read(files)?;
     let hint = format!("act on that project with `rialto {verb} {}`", loaded.app);
     let refused = |failure: Failure| if failure.exit == Exit::Refused { failure.hint(hint) } else { failure };
     origin::check(client, &loaded).await.map_err(refused)?;
     Ok(loaded.app)
+}
+
+/// The app to which a list is limited in a project's directory. A list needs no project, so a problem is a warning.
+pub async fn listed_app(client: &Client) -> Option<String> {
+    if !has_files().await {
+        return None;
+    }
+
+    let why = match load(Vec::new()).await {
+        Ok(loaded) => match origin::check(client, &loaded).await {
+            Ok(()) => return Some(loaded.app),
+            Err(failure) if failure.exit == Exit::Refused => format!("the deployed {} is another project", loaded.app),
+            // The list's own request reports a problem with the peer.
+            Err(_) => return None,
+        },
+        Err(why) => why,
+    };
+    report(format!("warning: listing all apps instead of that of the Compose file: {why}"));
+    None
 }
 
 async fn has_files() -> bool {
@@ -188,7 +216,7 @@ impl Project {
         if self.is_usable == Some(false) || is_taken(client, first).await? {
             return Ok(None);
         }
-        let loaded = match load(first).await {
+        let loaded = match load(vec![first.into()]).await {
             Ok(loaded) if loaded.spec.services.contains_key(first) => loaded,
             Ok(_) => return Ok(None),
             Err(why) => {
@@ -214,8 +242,8 @@ async fn is_taken(client: &Client, name: &str) -> Result<bool, Error> {
     Ok(exists(client.app(name).await.map(drop))? || exists(client.inspect_framework(name).await.map(drop))?)
 }
 
-async fn load(service: &str) -> Result<LoadedApp, String> {
-    let services = [service.to_string()];
+/// Loads the project, with the profiles that `services` need.
+async fn load(services: Vec<String>) -> Result<LoadedApp, String> {
     match timeout(LOAD_MAX, spawn_blocking(move || selection::read(&AppFiles::default(), &services))).await {
         Ok(Ok(Ok(loaded))) => Ok(loaded),
         Ok(Ok(Err(failure))) => Err(format!(
@@ -242,6 +270,9 @@ mod tests {
     fn only_the_names_among_the_arguments_are_completed() {
         for (line, expected) in [
             ("ps", ""),
+            ("ps web db", "web db"),
+            ("logs -f web worker", "web worker"),
+            ("restart web worker", "web worker"),
             ("rm web", ""),
             ("run web ls", ""),
             ("run --service web.2 ls", "web.2"),

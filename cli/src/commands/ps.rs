@@ -1,20 +1,24 @@
-//! `rialto ps`: lists tasks.
+//! `rialto ps`: lists tasks. `found` collects the rows, and `brief` selects those of the default table.
+
+mod brief;
+mod found;
 
 use std::net::IpAddr;
 
 use rialto_client::Client;
-use rialto_protocol::api::{CountedTasks, Envelope, TaskRow, has_ended};
+use rialto_protocol::api::{CountedTasks, Envelope, TaskRow};
 use rialto_protocol::model::options::Tier;
 use rialto_protocol::model::ports::numbers_text;
 use serde::Serialize;
 
-use super::{framework, watch};
+use super::{framework, project, watch};
 use crate::args::{Format, Ps};
 use crate::exit::{Exit, Failure};
 use crate::human;
 use crate::listing::{self, Listing};
 use crate::name::Name;
 use crate::output::{Output, one_line, report};
+use found::Found;
 
 const HEADER: [&str; 8] = ["TASK", "STATE", "TIER", "MACHINE", "ADDRESS", "PORTS", "AGE", "REASON"];
 /// The columns that are omitted when they are empty.
@@ -34,63 +38,100 @@ fn listed(tasks: &CountedTasks) -> Vec<Listed<'_>> {
     rows.map(|row| Listed { row, tier: tasks.spare.contains(&row.task).then_some(Tier::Spare) }).collect()
 }
 
-/// Drops the finished system tasks from a table without `--all`. Returns whether there were any.
-fn hide_system_tasks(tasks: &mut CountedTasks, format: Format, all: bool) -> bool {
-    let before = tasks.list.tasks.len();
-    if format == Format::Table && !all {
-        let is_hidden = |row: &TaskRow| tasks.system.contains(&row.task) && (has_ended(row) || row.lost);
-        tasks.list.tasks.retain(|row| !is_hidden(row));
-    }
-    tasks.list.tasks.len() < before
-}
-
 /// The cell of the column `TIER`, which is empty for an ordinary task.
 pub fn tier_cell(tier: Option<Tier>) -> String {
     if tier == Some(Tier::Spare) { "spare".into() } else { String::new() }
 }
 
 pub async fn ps(client: &Client, out: Output, ps: Ps) -> Result<(), Failure> {
-    watch::repeat(client, ps.watch, async || show(client, out, &ps).await).await
+    // Scripts read the JSON, so it does not depend on their directory.
+    let may_limit = out.format == Format::Table && ps.names.is_empty() && !ps.all_namespaces;
+    let project = if may_limit { project::listed_app(client).await } else { None };
+
+    watch::repeat(client, ps.watch, async || match ps.all_namespaces {
+        true => show_all_namespaces(client, out, &ps).await,
+        false => show(client, out, &ps, project.as_deref()).await,
+    })
+    .await
+}
+
+fn is_brief(out: Output, ps: &Ps) -> bool {
+    out.format == Format::Table && !ps.all
 }
 
 async fn show_all_namespaces(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
-    let mut answers = listing::query(client, true, async |client| client.counted_tasks(None, ps.all).await).await?;
+    let ask = async |client: &Client| {
+        let mut found = Found::query(client, &[], ps.all).await?;
+        if is_brief(out, ps) {
+            found.add_old_failures(client, &[]).await;
+            found.shorten(&[]);
+        }
+        Ok(found)
+    };
+    let answers = listing::query(client, true, ask).await?;
     watch::clear(out, ps.watch)?;
+
     let mut listing = Listing::default();
-    for (namespace, answer) in &mut answers {
-        hide_system_tasks(&mut answer.data, out.format, ps.all);
+    for (namespace, Found { answer, .. }) in &answers {
         let name = namespace.as_deref().unwrap_or_default();
         answer.data.list.remarks.iter().for_each(|remark| report(format!("{name}: {}", one_line(remark))));
         listing.add(namespace.as_deref(), listed(&answer.data), |row| cells(row, answer.as_of));
     }
-    listing.print(out, &HEADER, &OPTIONAL, "no tasks in any namespace")
+
+    let hidden = answers.iter().map(|(_, found)| found.hidden).sum();
+    if hidden == 0 || !listing.is_empty() {
+        listing.print(out, &HEADER, &OPTIONAL, "no tasks in any namespace")?;
+    }
+    answers.iter().flat_map(|(_, found)| &found.notes).for_each(report);
+    report_hidden(hidden);
+    Ok(())
 }
 
-async fn show(client: &Client, out: Output, ps: &Ps) -> Result<(), Failure> {
-    if ps.all_namespaces {
-        return show_all_namespaces(client, out, ps).await;
+async fn show(client: &Client, out: Output, ps: &Ps, project: Option<&str>) -> Result<(), Failure> {
+    let mut found = Found::query(client, &ps.names, ps.all).await?;
+    if is_brief(out, ps) {
+        found.add_old_failures(client, &ps.names).await;
     }
-    let mut answer = client.counted_tasks(ps.name.as_deref(), ps.all).await?;
     watch::clear(out, ps.watch)?;
-    if answer.data.list.tasks.is_empty() {
-        match ps.name.as_deref().map(Name::of) {
-            None => report("no tasks yet; start one with `rialto run IMAGE` or `rialto deploy`"),
-            // Report a missing app or service rather than an empty list.
-            Some(name) => {
-                framework::check_name(client, name).await?;
-                if name.slot.is_some() {
-                    let failure = Failure::new(Exit::NotFound, format!("task {} not found", name.whole));
-                    return Err(failure.hint(format!("list the tasks with `rialto ps {}`", name.app)));
-                }
-                report(format!("{} has no tasks", name.whole));
-            }
-        }
+
+    if ps.names.is_empty() && found.answer.data.list.tasks.is_empty() {
+        report("no tasks yet; start one with `rialto run IMAGE` or `rialto deploy`");
     }
-    if hide_system_tasks(&mut answer.data, out.format, ps.all) && answer.data.list.tasks.is_empty() {
-        report("there are only finished system tasks; add --all to list them");
+    for name in found.names_without_tasks(&ps.names) {
+        report_empty(client, Name::of(name)).await?;
     }
+
+    let mut asked = ps.names.clone();
+    if let Some(app) = project {
+        asked.extend(found.limit_to_project(client, app).await);
+    }
+    if is_brief(out, ps) {
+        found.shorten(&asked);
+    }
+
+    let Found { answer, notes, hidden, .. } = found;
     answer.data.list.remarks.iter().for_each(|remark| report(one_line(remark)));
-    out.data(&listed(&answer.data), || rows(&answer))
+    out.data(&listed(&answer.data), || rows(&answer))?;
+    notes.iter().for_each(report);
+    report_hidden(hidden);
+    Ok(())
+}
+
+/// Reports a missing app, service or task rather than an empty list.
+async fn report_empty(client: &Client, name: Name<'_>) -> Result<(), Failure> {
+    framework::check_name(client, name).await?;
+    if name.slot.is_some() {
+        let failure = Failure::new(Exit::NotFound, format!("task {} not found", name.whole));
+        return Err(failure.hint(format!("list the tasks with `rialto ps {}`", name.app)));
+    }
+    report(format!("{} has no tasks", name.whole));
+    Ok(())
+}
+
+fn report_hidden(hidden: usize) {
+    if hidden > 0 {
+        report(format!("add --all for {}", human::count(hidden as u64, "more finished or system task")));
+    }
 }
 
 /// Formats the table, or returns an empty string if there are no tasks.
@@ -222,12 +263,5 @@ mod tests {
         assert_eq!(lines, [false, true, false, false, false]);
         let objects = json!(listed(&answer.data));
         assert!(objects[0]["tier"] == "spare" && objects[1].get("tier").is_none(), "{objects}");
-
-        answer.data.system = ["run-3f9a2c71d0.run.1", "shop.db.1", "shop.web.1"].map(String::from).into();
-        assert!(!hide_system_tasks(&mut answer.data, Format::Json, false));
-        assert!(!hide_system_tasks(&mut answer.data, Format::Table, true));
-        assert!(hide_system_tasks(&mut answer.data, Format::Table, false));
-        let left: Vec<&str> = answer.data.list.tasks.iter().map(|row| row.task.as_str()).collect();
-        assert_eq!(left, ["job.work.1", "shop.db.1", "shop.web.1"]);
     }
 }

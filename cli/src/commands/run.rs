@@ -24,6 +24,7 @@ use std::time::Duration;
 use rialto_client::{Client, Error, Lines, Part, RunBody, Wait, new_change};
 use rialto_protocol::api::{ErrorCode, LogLine, TaskRow};
 use rialto_protocol::base::ids::ChangeId;
+use rialto_protocol::model::ServiceSpec;
 use rialto_protocol::model::resources::MEMORY_BYTES;
 use serde_json::json;
 use tokio::sync::Notify;
@@ -35,6 +36,7 @@ use super::wait::retry;
 use crate::args::{Format, Run};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, one_line, pass, report};
+use crate::unread_input;
 use crate::whole_lines::{IDLE_MAX, WholeLines};
 use array::Array;
 use cursor::Cursor;
@@ -52,8 +54,34 @@ pub async fn run(client: &Client, out: Output, mut run: Run) -> Result<Exit, Fai
         Some(name) => crate::args::app(name).map_err(|why| Failure::usage(format!("--name {name}: {why}")))?,
         None => name_of(change),
     };
-    let task = format!("{app}.{SERVICE}.1");
     let base = service::settings(client, out, &mut run).await?;
+
+    let obstacle = input::obstacle(&run);
+    run.container.interactive |= run.no_tty && obstacle.is_none();
+    let passes_input = run.container.interactive && !run.detach;
+
+    let image = run.image.clone();
+    let started = start(client, out, run, app, change, base);
+    let result = match passes_input {
+        true => started.await,
+        false => unread_input::during(obstacle.unwrap_or(unread_input::ADD_FLAG), started).await,
+    };
+    match (result, image) {
+        (Err(failure), Some(image)) => Err(service::suggest(client, &image, failure).await),
+        (result, _) => result,
+    }
+}
+
+/// Starts the run, and follows it unless it is detached. `base` has the settings of `--service`.
+async fn start(
+    client: &Client,
+    out: Output,
+    run: Run,
+    app: String,
+    change: ChangeId,
+    base: Option<ServiceSpec>,
+) -> Result<Exit, Failure> {
+    let task = format!("{app}.{SERVICE}.1");
 
     // Building the spec consumes the arguments.
     let timeout = run.timeout;

@@ -147,6 +147,21 @@ fn assert_same(projects: &[PathBuf]) {
     assert!(all.is_empty(), "{} differences:\n{}", all.len(), all.join("\n"));
 }
 
+/// Both programs read the output of `rialto config` as Rialto reads the project.
+#[test]
+fn a_merged_file_is_the_same_app() {
+    let Some(oracle) = docker_compose() else { return };
+    for sample in projects(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compose_oracle/samples")) {
+        let mut config = Command::new(RIALTO);
+        let merged = config.env_clear().current_dir(&sample).arg("config").output().unwrap().stdout;
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("compose.yaml"), merged).unwrap();
+
+        assert_eq!(plan(dir.path()).unwrap()["app"], plan(&sample).unwrap()["app"], "{}", sample.display());
+        assert_eq!(differences(&oracle, &Invocation::of(dir.path())), Vec::<String>::new(), "{}", sample.display());
+    }
+}
+
 #[test]
 fn unusual_syntax_is_read_as_docker_compose_reads_it() {
     let samples = projects(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compose_oracle/samples"));

@@ -56,6 +56,17 @@ pub fn read_one(path: &Path) -> Result<(String, AppSpec), Failure> {
 /// Loads the files. The app's name comes from `--app`, then from the files or their variables, then from the first
 /// file's directory.
 pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
+    let load = |sources, options: &Options, inputs: &dyn compose::Inputs| {
+        compose::load_files(sources, options, inputs).map(|app| (app, ()))
+    };
+    read_with(files, load).map(|(loaded, ())| loaded)
+}
+
+/// Like [`read`], with a loader that has a second result.
+pub fn read_with<T>(
+    files: &AppFiles,
+    load: impl FnOnce(Vec<Source>, &Options, &dyn compose::Inputs) -> Result<(AppFile, T), Vec<Problem>>,
+) -> Result<(LoadedApp, T), Failure> {
     let options = options_of(files);
     let paths = if files.file.is_empty() { unnamed(&options)? } else { files.file.clone() };
     let mut sources = Vec::new();
@@ -69,8 +80,7 @@ pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
         has_outer_variables: files.file.is_empty() && is_elsewhere,
         has_relative_names: first.is_relative(),
     };
-    let read =
-        compose::load_files(sources, &options, &inputs).map_err(|problems| refused(&shown(&first), &problems))?;
+    let (read, more) = load(sources, &options, &inputs).map_err(|problems| refused(&shown(&first), &problems))?;
     let AppFile { name, mut spec, secrets, builds, warnings, conditions } = read;
     embed_seccomp_profiles(&mut spec, &first)?;
     let dir = directory_of(&first)?;
@@ -81,7 +91,7 @@ pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
     };
     super::build::name_images(&app, &mut spec, &builds);
     let passwords = PasswordFiles::of(&spec, &secrets);
-    Ok(LoadedApp { app, spec, dir, origin, builds, secrets, passwords, warnings, conditions })
+    Ok((LoadedApp { app, spec, dir, origin, builds, secrets, passwords, warnings, conditions }, more))
 }
 
 fn options_of(files: &AppFiles) -> Options {

@@ -21,12 +21,16 @@ const OVERHEAD_BYTES: usize = 128;
 pub(super) async fn search(
     client: &Client,
     logs: &Logs,
+    names: &[&str],
     part: Part,
     tasks: &BTreeSet<&str>,
     printer: &mut Printer,
 ) -> Result<Option<Exit>, Failure> {
     let mut may_fall_back = logs.grep.is_none() && !logs.all;
-    let mut lines = match client.search_logs(&logs.name, logs.grep.as_deref(), logs.ignore_case, part).await {
+    let open = async |name: &str| client.search_logs(name, logs.grep.as_deref(), logs.ignore_case, part).await;
+    let Some((first, others)) = names.split_first() else { return Ok(None) };
+    let mut others = others.iter();
+    let mut lines = match open(first).await {
         Err(error) if is_unknown_route(&error) => {
             let failure = Failure::new(Exit::Refused, "this peer is too old to search logs");
             return if may_fall_back { Ok(None) } else { Err(failure.hint("upgrade it, or use another peer")) };
@@ -64,7 +68,14 @@ pub(super) async fn search(
             }
             Ok(Some(SearchLine::Skipped(problem))) => problems.push(format!("warning: {}", problem.message)),
             Ok(Some(_)) => {}
-            Ok(None) => break Ok(()),
+            // The names take turns. Their lines are sorted together before they are printed.
+            Ok(None) => {
+                let Some(name) = others.next() else { break Ok(()) };
+                match open(name).await {
+                    Ok(next) => lines = next,
+                    Err(error) => break Err(error),
+                }
+            }
             Err(error) => break Err(error),
         }
     };

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rialto_client::{Client, Wait};
 use rialto_protocol::api::session::Open;
 
+use crate::args::Run;
 use crate::commands::exec::{DETACH, relay};
 use crate::commands::lock_program::Signals;
 use crate::exit::{Exit, Failure};
@@ -16,6 +17,16 @@ use crate::terminal::{self, Raw};
 
 /// How long a task has to report its end after its input connection has closed.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Says why a run cannot take input, if it cannot.
+pub fn obstacle(run: &Run) -> Option<&'static str> {
+    if run.detach {
+        return Some("a run with --detach takes none");
+    }
+    // An attempt on another machine could not read the input again.
+    let may_repeat = run.retries.unwrap_or(0) > 0 || run.batch.count.is_some();
+    may_repeat.then_some("a run with --retries or --count takes none")
+}
 
 /// Feeds a running task. It completes only if the user detaches or the input is cut off.
 pub async fn feed(client: &Client, task: &str, tty: bool) -> Result<Exit, Failure> {

@@ -1,17 +1,23 @@
 //! `rialto run --service`: reads the settings of a deployed service for a one-off task.
 
 use std::io::{self, IsTerminal};
+use std::time::Duration;
 
 use rialto_client::Client;
-use rialto_protocol::api::{TaskRow, has_ended};
+use rialto_protocol::api::{ErrorCode, TaskRow, has_ended};
 use rialto_protocol::model::{Mode, ServiceSpec};
 use rialto_protocol::steward::array;
 use rialto_protocol::wire::PROTOCOL_POOL;
+use tokio::time::timeout;
 
 use crate::args::{Format, Run};
+use crate::commands::project::Project;
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
 use crate::output::{Output, report};
+
+/// How long the search for a suggestion may delay an error.
+const LOOKUP_MAX: Duration = Duration::from_secs(3);
 
 /// Returns the task's settings, or `None` for a run of an image. It also turns on input and a terminal, as Compose does.
 pub async fn settings(client: &Client, out: Output, run: &mut Run) -> Result<Option<ServiceSpec>, Failure> {
@@ -55,13 +61,33 @@ pub async fn settings(client: &Client, out: Output, run: &mut Run) -> Result<Opt
             None => report(format!("note: {whole} has no recent task, so this one may run on any machine")),
         }
     }
-    // An attempt on another machine could not read the input again.
-    if !run.detach && run.retries.unwrap_or(0) == 0 && run.batch.count.is_none() {
+    if super::input::obstacle(run).is_none() {
         let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal() && out.format == Format::Table;
         run.container.interactive = true;
         run.container.tty |= has_terminal && !run.no_tty;
     }
     Ok(Some(task))
+}
+
+/// Suggests `--service` after a failed run whose image does not exist, and has the name of a service.
+pub async fn suggest(client: &Client, image: &str, failure: Failure) -> Failure {
+    if !failure.message.contains(image) {
+        return failure;
+    }
+
+    let lookup = async {
+        let name = Name::of(image);
+        let is_service = match (Project::default().complete(client, image).await, name.service) {
+            (Ok(Some(_)), _) => true,
+            (_, Some(_)) => client.app(name.app).await.is_ok_and(|app| name.check(&app.data).is_ok()),
+            _ => false,
+        };
+        is_service && client.image(image).await.is_err_and(|error| error.code() == Some(ErrorCode::NotFound))
+    };
+    match timeout(LOOKUP_MAX, lookup).await {
+        Ok(true) => failure.hint(format!("{image} is a service; run it with `rialto run --service {image} -- CMD`")),
+        _ => failure,
+    }
 }
 
 /// The machine on which a replica, or any, runs or ran last.
