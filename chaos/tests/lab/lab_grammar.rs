@@ -112,8 +112,10 @@ fn objects_are_created_replaced_inspected_and_removed_with_the_shared_verbs() {
     assert_eq!(in_project(&lab, "rialto locks run --timeout 20s a -- sh -c 'exit 7'").code, 7);
     assert_eq!(in_project(&lab, "rialto locks run a").code, 125);
 
-    // The released command still writes a file.
-    let trap = in_project(&lab, "RIALTO_BACKUP_PASSPHRASE=a-long-passphrase rialto backup status; test -s status");
+    // The released command still writes a file, unless its name is a bare verb.
+    let backup = "export RIALTO_BACKUP_PASSPHRASE=a-long-passphrase
+        ! rialto backup status && test ! -e status && rialto backup ./status && test -s status";
+    let trap = in_project(&lab, backup);
     assert!(trap.code == 0 && trap.stderr.contains("`rialto backups status`"), "{trap:?}");
     assert_eq!(done(&lab, "rialto app rm shop; rialto apps -o json").trim(), "[]");
 }

@@ -64,7 +64,7 @@ fn logs_outlast_their_app_and_are_searched_on_all_machines() {
     };
     lab.machine(0).done(&create).unwrap();
     team(&lab, &["deploy", "--yes", "--detach", "--app", "shop", "-f", &file.to_string_lossy()]);
-    wait_for_output("six finished tasks", lab.machine(0), &["--namespace", "team", "ps"], |output| {
+    wait_for_output("six finished tasks", lab.machine(0), &["--namespace", "team", "ps", "--all"], |output| {
         output.stdout.matches("exited").count() == 6
     });
     let beginnings = format!("shop.web.{first} | first on {first}\nshop.web.{second} | first on {second}");
