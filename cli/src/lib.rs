@@ -24,6 +24,7 @@ mod service;
 mod ssh_context;
 mod table;
 mod terminal;
+mod unread_input;
 mod whole_lines;
 
 use std::process::ExitCode;
@@ -50,6 +51,9 @@ pub fn main(version: &'static str) -> ExitCode {
             };
         }
     };
+    if let Some(failure) = args::verb_as_file(&args) {
+        return fail(failure, false);
+    }
     args::trap(&args).into_iter().for_each(output::report);
     let of_run = args.subcommand.runs_program();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
