@@ -1,10 +1,11 @@
 //! The backups of a whole app and `rialto app drill`. `restore` has `rialto app restore`.
 
+mod first_backups;
 mod restore;
 
 use rialto_client::{Client, Error, Lines};
 use rialto_protocol::api::{DrillStatus, listed};
-use rialto_recovery::api::{AppBackupRow, BackupPlace, DrillBody, RecoveryLine};
+use rialto_recovery::api::{AppBackupRow, BackupPlace, DrillBody, RecoveryLine, VOLUMES};
 use serde_json::json;
 
 use super::history;
@@ -49,6 +50,10 @@ pub async fn list(client: &Client, out: Output, app: &str, place: args::BackupPl
 
 pub async fn drill(client: &Client, out: Output, drill: Drill) -> Result<(), Failure> {
     let (app, service) = drill.target.split_once('.').map_or((&*drill.target, None), |(app, one)| (app, Some(one)));
+    if drill.from == VOLUMES {
+        first_backups::wait(client, app).await;
+    }
+
     let mut body = DrillBody::default();
     body.from = Some(drill.from);
     body.service = service.map(String::from);
