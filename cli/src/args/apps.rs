@@ -16,7 +16,7 @@ pub struct AppFiles {
     ///
     /// The default is the files in `COMPOSE_FILE`. Without that variable, it is the first of `compose.yaml`,
     /// `compose.yml`, `docker-compose.yml` and `docker-compose.yaml` in the current directory or the nearest one above it,
-    /// plus an override file if there is one.
+    /// plus an override file and `compose.rialto.yaml` if they exist.
     #[arg(short, long, value_name = "FILE", action = ArgAction::Append)]
     pub file: Vec<PathBuf>,
     /// Name of the app.
@@ -66,6 +66,9 @@ pub struct Deploy {
     /// Do not ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,
+    /// Deploy although the app loses the mirrors, backups, drills or routes from `compose.rialto.yaml`.
+    #[arg(long)]
+    pub drop_protection: bool,
     /// Do not wait for the app to run.
     #[arg(short, long)]
     pub detach: bool,

@@ -1,5 +1,7 @@
 //! Arguments of `rialto check`.
 
+use std::path::PathBuf;
+
 use clap::Args as Group;
 use rialto_protocol::model::protection::BackupPolicy;
 use rialto_protocol::model::route::{AUTO, Route};
@@ -16,19 +18,30 @@ Examples:
   rialto check                             # all apps, and the cluster
   rialto check blog
   rialto check --offline -f compose.yaml   # without a cluster
-  rialto check blog --patch --host blog.example.com --backup-to /mnt/nas/backups")]
+  rialto check --patch --write --host blog.example.com --backup-to /mnt/nas/backups")]
 pub struct Check {
     /// Name of a deployed app [default: all apps, and the cluster].
     #[arg(value_name = "APP", conflicts_with_all = ["app", "file", "offline"])]
     pub name: Option<String>,
-    /// Check the Compose files without contacting a peer; --file implies this.
+    /// Check the Compose files without contacting a peer; --file implies this, except with --write.
     #[arg(long)]
     pub offline: bool,
     #[command(flatten)]
     pub files: AppFiles,
     /// Print an override file with the cures that are safe for any program, and exit with 0.
+    ///
+    /// Without APP, the patch is for the Compose files in the current directory.
     #[arg(long)]
     pub patch: bool,
+    /// Save the patch as `compose.rialto.yaml`, which every deploy then reads.
+    ///
+    /// For backups, also create `backup.env` with a new password, and add it to `.gitignore` and `.dockerignore`. On a
+    /// terminal, ask for the keys of an S3 target.
+    #[arg(long, requires = "patch", conflicts_with_all = ["name", "offline"])]
+    pub write: bool,
+    /// Private SSH key for an `sftp:` target, to put into `backup.env` with the server's key from `~/.ssh/known_hosts`.
+    #[arg(long, value_name = "FILE", requires = "write")]
+    pub backup_key: Option<PathBuf>,
     /// In the patch, back the volumes up to this target: `s3:URL`, `sftp:USER@HOST:PATH` or a shared directory.
     #[arg(long, value_name = "TARGET", requires = "patch", value_parser = target)]
     pub backup_to: Option<String>,
@@ -39,7 +52,8 @@ pub struct Check {
 
 impl Check {
     pub fn is_offline(&self) -> bool {
-        self.offline || !self.files.file.is_empty()
+        // Only the cluster knows whether the app has a password for its backups.
+        self.offline || (!self.files.file.is_empty() && !self.write)
     }
 }
 

@@ -1,19 +1,24 @@
 //! `rialto check`: lists the findings of an app or of the cluster, or prints the override file that cures them.
+//!
+//! `project` makes that file for the Compose files in the current directory, and `secret_file` writes `backup.env`.
+
+mod project;
+mod secret_file;
 
 use std::time::Duration;
 use std::{env, iter};
 
 use rialto_client::Client;
-use rialto_operations::findings::{self, FindingList, FindingRow, PatchOptions};
+use rialto_operations::findings::{self, FindingList, FindingRow, Patch, PatchOptions};
 use rialto_protocol::api::findings::{Finding, Knowledge, Severity, advice};
-use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::app::NAMESPACE;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use super::deploy::file::{self, PatchFile};
+use super::deploy::offline;
 use super::deploy::passwords::lacking_ignore_files;
 use super::deploy::paths::LocalPaths;
-use super::deploy::{file, offline};
 use crate::args::Check;
 use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::human;
@@ -29,21 +34,41 @@ pub async fn check(client: &Client, out: Output, check: &Check) -> Result<Exit, 
     if !check.patch {
         return show(out, &settled(client, app).await?);
     }
-    let app = app.ok_or_else(|| Failure::usage("--patch needs the name of an app, or its files with -f"))?;
+    let app = match app {
+        Some(app) if !check.write => app,
+        _ => return project::patch(client, out, check).await,
+    };
     let mut rows = fetch(client, Some(app)).await?.findings;
     // The file outlasts the present state of the forecast.
     rows.retain(|row| !is_unconfirmed(row));
-    let mut options = PatchOptions::default();
+    let mut options = options_of(check);
     // The cluster knows neither the app's directory nor its builds. The patch is meant for the current directory.
     let dir = env::current_dir().unwrap_or_default();
     options.ignore_files = lacking_ignore_files(&dir, PatchOptions::SECRET_FILE, iter::empty());
+    measure_volumes(client, &rows, &mut options).await;
+    print_patch(out, &findings::patch(app, &client.app(app).await?.data.spec, &rows, &options))
+}
+
+fn options_of(check: &Check) -> PatchOptions {
+    let mut options = PatchOptions::default();
+    options.backup_to.clone_from(&check.backup_to);
+    options.routes.clone_from(&check.host);
+    options
+}
+
+async fn measure_volumes(client: &Client, rows: &[FindingRow], options: &mut PatchOptions) {
     for name in rows.iter().filter(|row| row.kind == Finding::SINGLE_COPY).map(|row| &row.subject) {
         // A volume that cannot be measured gets the default size, which grows.
         if let Ok(volume) = client.volume(name, None).await {
             options.usage.extend(volume.data.bytes.zip(volume.data.files).map(|usage| (name.clone(), usage)));
         }
     }
-    print_patch(out, check, (app, &client.app(app).await?.data.spec), &rows, options)
+}
+
+/// A shell that redirects the output to the patch's file has emptied it.
+fn warn_of_emptied_patch() {
+    let file = PatchOptions::FILE;
+    report(format!("warning: {file} is empty, so this patch repeats no earlier one; --write keeps its settings"));
 }
 
 pub fn offline(out: Output, check: &Check) -> Result<Exit, Failure> {
@@ -52,10 +77,14 @@ pub fn offline(out: Output, check: &Check) -> Result<Exit, Failure> {
     offline::check(&loaded)?;
     let rows = findings::rows(advice(&loaded.app, &loaded.spec, &Knowledge::default()));
     if check.patch {
-        let mut options = PatchOptions::default();
+        let mut options = options_of(check);
         options.ignore_files = lacking_ignore_files(&loaded.dir, PatchOptions::SECRET_FILE, loaded.builds.values());
-        return print_patch(out, check, (&loaded.app, &loaded.spec), &rows, options);
+        if loaded.patch == PatchFile::Empty {
+            warn_of_emptied_patch();
+        }
+        return print_patch(out, &findings::patch(&loaded.app, &loaded.spec, &rows, &options));
     }
+    loaded.patch.report();
     let exit = show(out, &rows)?;
     report("room, images, notifications and the namespace's default backup need a cluster, and were not checked");
     Ok(exit)
@@ -111,18 +140,14 @@ fn text(rows: &[FindingRow]) -> String {
     format!("{text}{}, {warnings}{gap}\n", human::count(serious(rows), "serious finding"))
 }
 
-fn print_patch(
-    out: Output,
-    check: &Check,
-    (app, spec): (&str, &AppSpec),
-    rows: &[FindingRow],
-    mut options: PatchOptions,
-) -> Result<Exit, Failure> {
-    options.backup_to.clone_from(&check.backup_to);
-    options.routes.clone_from(&check.host);
-    let patch = findings::patch(app, spec, rows, &options);
+fn print_patch(out: Output, patch: &Patch) -> Result<Exit, Failure> {
     let commands: Vec<&String> = patch.steps.iter().filter_map(|(_, command)| command.as_ref()).collect();
     out.data(&json!({"patch": patch.yaml, "commands": commands}), || patch.yaml.clone())?;
+    report_steps(patch);
+    Ok(Exit::Done)
+}
+
+fn report_steps(patch: &Patch) {
     for (reason, command) in &patch.steps {
         report(one_line(reason));
         if let Some(command) = command {
@@ -130,5 +155,4 @@ fn print_patch(
             report(format!("  {}", in_suggestions(&format!("`{command}`")).trim_matches('`')));
         }
     }
-    Ok(Exit::Done)
 }

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::deploy::file::{self, LoadedApp};
 use super::deploy::paths::LocalPaths;
+use super::deploy::protection::Removal;
 use super::deploy::secrets::{self, Secrets};
 use super::deploy::selection::{self, Selection};
 use super::deploy::{admission, build, deployed_spec, older_peer, origin};
@@ -22,16 +23,16 @@ use crate::output::{Output, one_line};
 /// Compares the Compose files with the deployed app. It fails after the plan if a deploy would be refused.
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {
     let mut loaded = selection::read(&plan.files, &plan.services)?;
+    loaded.patch.report();
     let other_project = origin::check(client, &loaded).await.err();
     older_peer::adapt(client, &mut loaded.spec).await?;
     let mut selected = Selection::of(client, &mut loaded, &plan.services).await?;
     let mut paths = LocalPaths::compare_selected(client, &mut loaded, &selected, None).await?;
     let mut notes = std::mem::take(&mut selected.notes);
     notes.append(&mut paths.notes);
-    if !loaded.builds.is_empty() {
-        let deployed = deployed_spec(client, &loaded.app).await?;
-        notes.extend(build::describe(&mut loaded, deployed.as_ref()));
-    }
+    let deployed = deployed_spec(client, &loaded.app).await?;
+    let removal = Removal::of(&loaded, &selected, deployed.as_ref());
+    notes.extend(build::describe(&mut loaded, deployed.as_ref()));
     let LoadedApp { app, mut spec, secrets, warnings, builds, .. } = loaded;
     let (secrets, unread) = secrets::load_available(&secrets, &app);
     let mut found = compare(client, &app, &mut spec, &secrets, &selected, plan.resolve).await?;
@@ -58,12 +59,16 @@ pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(),
     file::warn(&warnings);
     let data = json!({"plan": found, "app": spec, "warnings": file::as_json(&warnings)});
     out.data(&data, || format(&found, true, plan.show_secrets))?;
+    if let Some(removal) = removal {
+        removal.warn(&app);
+    }
     other_project.or(refusal).map_or(Ok(()), Err)
 }
 
 /// Validates the Compose files without a peer.
 pub fn offline(out: Output, plan: &args::Plan) -> Result<(), Failure> {
     let mut loaded = selection::read(&plan.files, &plan.services)?;
+    loaded.patch.report();
     let selected = Selection::new(&mut loaded, &plan.services, None)?;
     let mut notes = LocalPaths::offline(&mut loaded)?.notes;
     selected.keep_others(&mut loaded.spec);

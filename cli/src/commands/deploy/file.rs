@@ -6,6 +6,7 @@ use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 use std::{env, iter};
 
+use rialto_operations::findings::PatchOptions;
 use rialto_protocol::compose::build::Build;
 use rialto_protocol::compose::{self, AppFile, FILE_NAMES, OVERRIDE_NAMES, Options, Problem, Source, ToSet};
 use rialto_protocol::model::AppSpec;
@@ -42,6 +43,60 @@ pub struct LoadedApp {
     /// Settings that Rialto ignores. `conditions` holds those that a machine has to allow.
     pub warnings: Vec<Problem>,
     pub conditions: Vec<Problem>,
+    pub patch: PatchFile,
+}
+
+/// What became of the patch beside the first Compose file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PatchFile {
+    #[default]
+    Absent,
+    /// A shell leaves it so while it redirects a command's output there, and after that command has failed.
+    Empty,
+    /// It was read with the default files.
+    Added,
+    /// `-f` or `COMPOSE_FILE` names it.
+    Named,
+    /// They name a default file without it.
+    Skipped,
+}
+
+impl PatchFile {
+    fn of(paths: &[PathBuf], is_default: bool) -> Self {
+        let Ok(found) = patch_beside(&paths[0]).metadata() else { return Self::Absent };
+        let has_default_name = paths[0].file_name().is_some_and(|own| FILE_NAMES.iter().any(|name| own == *name));
+        match position_of_patch(paths) {
+            None if !has_default_name => Self::Absent,
+            _ if found.len() == 0 => Self::Empty,
+            None => Self::Skipped,
+            Some(_) if is_default => Self::Added,
+            Some(_) => Self::Named,
+        }
+    }
+
+    pub fn is_read(self) -> bool {
+        matches!(self, Self::Added | Self::Named)
+    }
+
+    /// Says what the user cannot tell from the command line.
+    pub fn report(self) {
+        let file = PatchOptions::FILE;
+        match self {
+            Self::Absent | Self::Named => {}
+            Self::Added => report(format!("also read {file}")),
+            Self::Empty => report(format!("warning: {file} is empty")),
+            Self::Skipped => report(format!("warning: {file} is not read, because -f or COMPOSE_FILE leaves it out")),
+        }
+    }
+}
+
+fn patch_beside(first: &Path) -> PathBuf {
+    first.with_file_name(PatchOptions::FILE)
+}
+
+fn position_of_patch(paths: &[PathBuf]) -> Option<usize> {
+    let patch = patch_beside(&paths[0]).canonicalize().ok()?;
+    paths.iter().position(|path| path.canonicalize().is_ok_and(|path| path == patch))
 }
 
 /// Loads a single Compose file with default options, for a simulation.
@@ -56,12 +111,26 @@ pub fn read_one(path: &Path) -> Result<(String, AppSpec), Failure> {
 /// Loads the files. The app's name comes from `--app`, then from the files or their variables, then from the first
 /// file's directory.
 pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
+    read_with_patch(files, None)
+}
+
+/// Like [`read`]. `new_patch` takes the place of the patch's file, or else follows the other files.
+pub fn read_with_patch(files: &AppFiles, new_patch: Option<&str>) -> Result<LoadedApp, Failure> {
     let options = options_of(files);
     let paths = if files.file.is_empty() { unnamed(&options)? } else { files.file.clone() };
+    let patch = PatchFile::of(&paths, !is_named(files));
+
     let mut sources = Vec::new();
     for path in &paths {
         sources.push(Source { name: shown(path), text: text(path, true).map_err(|error| unreadable(path, &error))? });
     }
+    if let Some(text) = new_patch {
+        match position_of_patch(&paths) {
+            Some(at) => sources[at].text = text.into(),
+            None => sources.push(Source { name: shown(&patch_beside(&paths[0])), text: text.into() }),
+        }
+    }
+
     let first = paths[0].clone();
     let is_elsewhere = directory_of(&first)? != directory_of(Path::new(""))?;
     let inputs = LocalFiles {
@@ -80,8 +149,8 @@ pub fn read(files: &AppFiles) -> Result<LoadedApp, Failure> {
         None => name_from_dir(&first)?,
     };
     super::build::name_images(&app, &mut spec, &builds);
-    let passwords = PasswordFiles::of(&spec, &secrets);
-    Ok(LoadedApp { app, spec, dir, origin, builds, secrets, passwords, warnings, conditions })
+    let passwords = PasswordFiles::of(&spec, &secrets, &dir);
+    Ok(LoadedApp { app, spec, dir, origin, builds, secrets, passwords, warnings, conditions, patch })
 }
 
 fn options_of(files: &AppFiles) -> Options {
@@ -92,11 +161,15 @@ fn options_of(files: &AppFiles) -> Options {
     }
 }
 
+/// Whether `-f` or `COMPOSE_FILE` names the files.
+fn is_named(files: &AppFiles) -> bool {
+    !files.file.is_empty() || !compose::named_files(&options_of(files), &LocalFiles::default()).is_empty()
+}
+
 /// Fails if [`read`] would take a file that nobody has named from a directory above the current one.
 pub fn refuse_above(files: &AppFiles) -> Result<(), Failure> {
     let options = options_of(files);
-    let is_named = !files.file.is_empty() || !compose::named_files(&options, &LocalFiles::default()).is_empty();
-    if is_named || found(Path::new("")).is_some() {
+    if is_named(files) || found(Path::new("")).is_some() {
         return Ok(());
     }
     let flags: Vec<String> = unnamed(&options)?.iter().map(|path| format!("-f {}", path.display())).collect();
@@ -193,10 +266,11 @@ fn unnamed(options: &Options) -> Result<Vec<PathBuf>, Failure> {
     })
 }
 
-/// Returns the directory's default file and its override file, if any.
+/// Returns the directory's default file, and its override file and its patch, if any.
 fn found(dir: &Path) -> Option<Vec<PathBuf>> {
     let first = |names: [&str; 4]| names.into_iter().map(|name| dir.join(name)).find(|path| path.is_file());
-    Some([first(FILE_NAMES)?].into_iter().chain(first(OVERRIDE_NAMES)).collect())
+    let patch = Some(dir.join(PatchOptions::FILE)).filter(|path| path.is_file());
+    Some([first(FILE_NAMES)?].into_iter().chain(first(OVERRIDE_NAMES)).chain(patch).collect())
 }
 
 pub(super) fn directory_of(path: &Path) -> io::Result<PathBuf> {

@@ -35,7 +35,7 @@ impl Origin {
         Self { fingerprint: [hash[0], hash[1], hash[2]], gives_name }
     }
 
-    /// Generates the ID of a deploy. It keeps the time at its start, and the 40 random bits at its end.
+    /// Generates the ID of a deploy. It keeps the time at its start, and the random bits at its end.
     pub fn new_change(self) -> ChangeId {
         let ChangeId(mut id) = new_change();
         (id[VERSION_AT], [id[7], id[9], id[10]]) = (VERSION, self.fingerprint);
@@ -43,7 +43,7 @@ impl Origin {
     }
 }
 
-fn fingerprint_of(revision: &str) -> Option<[u8; 3]> {
+pub fn fingerprint_of(revision: &str) -> Option<[u8; 3]> {
     let ChangeId(id) = ChangeId::from_hex(revision)?;
     (id[VERSION_AT] == VERSION).then_some([id[7], id[9], id[10]])
 }

@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rialto_builds::Ignore;
+use rialto_operations::findings::PatchOptions;
 use rialto_protocol::compose::ToSet;
 use rialto_protocol::compose::build::{Build, is_remote};
 use rialto_protocol::model::AppSpec;
@@ -23,14 +24,21 @@ use crate::output::{one_line, report};
 pub struct PasswordFiles(BTreeSet<PathBuf>);
 
 impl PasswordFiles {
-    pub fn of(spec: &AppSpec, sources: &ToSet) -> Self {
+    /// `dir` is the app's directory.
+    pub fn of(spec: &AppSpec, sources: &ToSet, dir: &Path) -> Self {
         let volumes = spec.services.values().flat_map(|service| service.options().volumes());
         let secrets = volumes.filter_map(|(_, options)| options.backup.as_ref()?.secret.as_ref());
         let files = secrets.filter_map(|secret| match sources.get(secret)? {
             Content::File(name) => beside("", name).canonicalize().ok(),
             _ => None,
         });
-        Self(files.collect())
+        let mut files: BTreeSet<PathBuf> = files.collect();
+
+        // A deploy that leaves out the patch must not expose the patch's password.
+        if dir.join(PatchOptions::FILE).exists() {
+            files.extend(dir.join(PatchOptions::SECRET_FILE).canonicalize());
+        }
+        Self(files)
     }
 
     /// Those below a directory, relative to it. A file that the app mounts by its own name is meant for the task.

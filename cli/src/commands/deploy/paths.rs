@@ -33,6 +33,8 @@ pub struct LocalPaths {
     seeds: BTreeMap<String, Seed>,
     /// What each path becomes.
     pub notes: Vec<String>,
+    /// The notes that also hold for the deployed app.
+    old_notes: BTreeSet<String>,
 }
 
 /// The volumes that a deploy has created before its spec is stored.
@@ -114,11 +116,14 @@ impl LocalPaths {
         let (mut paths, mut directories) = (Self::default(), Vec::new());
         let (roles, ignored) = local_paths::resolve_with_notes(spec, &inspect, &existing);
         paths.notes = ignored;
+        let deployed_services = || deployed.into_iter().flat_map(|spec| spec.services.values());
+        let had_password = deployed_services().any(|service| service.unmounted_secrets().next().is_some());
         for (source, role) in roles {
             let path = locate(dir, &source)?;
             let omitted = passwords.below(&path);
             for file in &omitted {
-                paths.note(format!("{source} is sent without {}, which has the backups' password", file.display()));
+                let text = format!("{source} is sent without {}, which has the backups' password", file.display());
+                paths.lasting_note(text, had_password);
             }
 
             let (holes, writes) = match role {
@@ -127,7 +132,9 @@ impl LocalPaths {
                     continue;
                 }
                 Role::Within { volume, subpath } => {
-                    paths.note(format!("{source} is {subpath} in the volume {own}{volume}"));
+                    let mut before = deployed_services().flat_map(|service| service.container.mounts.subpaths.values());
+                    let is_old = before.any(|old| *old == subpath);
+                    paths.lasting_note(format!("{source} is {subpath} in the volume {own}{volume}"), is_old);
                     continue;
                 }
                 Role::Shipped { holes } => (holes, String::new()),
@@ -139,10 +146,10 @@ impl LocalPaths {
             let shipment = Shipment::read(&source, &path, &holes, &omitted)
                 .map_err(|error| or_project(refused(&source, &error), &path))?;
             local_paths::set_digest(spec, &source, &shipment.digest);
-            let services = deployed.into_iter().flat_map(|spec| spec.services.values());
-            let mut before = services.flat_map(|service| &service.container.mounts.shipped);
-            let has_changed = before.any(|old| old.source == source && old.digest != shipment.digest);
-            paths.note(match (path.exists(), has_changed) {
+            let before = || deployed_services().flat_map(|service| &service.container.mounts.shipped);
+            let has_changed = before().any(|old| old.source == source && old.digest != shipment.digest);
+            let is_old = before().any(|old| old.source == source && old.copy.is_some() != writes.is_empty());
+            let text = match (path.exists(), has_changed) {
                 (false, _) => format!("{source} does not exist, so tasks see an empty directory"),
                 (true, true) if !writes.is_empty() => {
                     format!(
@@ -152,7 +159,8 @@ impl LocalPaths {
                 }
                 (true, true) => format!("{source} has changed and ships with the app ({})", shipment.size()),
                 (true, false) => format!("{source} ships with the app ({}){writes}", shipment.size()),
-            });
+            };
+            paths.lasting_note(text, is_old && !has_changed && path.exists());
             paths.shipments.push(shipment);
         }
         Ok((paths, directories))
@@ -189,7 +197,8 @@ impl LocalPaths {
             false => Ok(false),
         };
         let dir = quoted(&path);
-        self.note(match state {
+        let is_old = matches!(state, Ok(false)) && !row.services.is_empty();
+        let text = match state {
             Ok(false) => format!("{source} is the volume {volume}, which a deploy never overwrites; {VOLUME_EFFECT}"),
             Ok(true) => format!(
                 "{source} has changed locally, and a deploy never overwrites its volume {volume}; {VOLUME_EFFECT}. \
@@ -197,12 +206,26 @@ impl LocalPaths {
                  volume out, run `rialto volume export {volume} | tar -x -C {dir}`"
             ),
             Err(reason) => format!("{source} is the volume {volume}; {VOLUME_EFFECT}. Cannot compare them: {reason}"),
-        });
+        };
+        self.lasting_note(text, is_old);
         Ok(())
     }
 
     fn note(&mut self, text: String) {
         self.notes.push(one_line(&text));
+    }
+
+    /// Adds a note that stays true after the deploy. `is_old` says that it was true before.
+    fn lasting_note(&mut self, text: String, is_old: bool) {
+        if is_old {
+            self.old_notes.insert(one_line(&text));
+        }
+        self.note(text);
+    }
+
+    /// The notes that no earlier deploy has given.
+    pub fn new_notes(&self) -> impl Iterator<Item = String> {
+        self.notes.iter().filter(|note| !self.old_notes.contains(*note)).cloned()
     }
 
     /// The size of each path that ships, by its digest.

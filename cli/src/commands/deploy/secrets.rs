@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use rialto_client::{Client, Error};
+use rialto_operations::findings::PatchOptions;
 use rialto_protocol::api::plan::{Change, Plan, plan};
 use rialto_protocol::api::{Changed, ErrorCode, SecretBody, SecretDeployBody, listed};
 use rialto_protocol::base::ids::ChangeId;
@@ -28,6 +29,22 @@ pub type Secrets = Vec<(String, Vec<u8>)>;
 /// Reads each secret from the source that the Compose file specifies.
 pub fn load(to_set: &ToSet, app: &str) -> Result<Secrets, Failure> {
     to_set.iter().map(|(name, content)| Ok((name.of(app), source(content)?))).collect()
+}
+
+/// Lets a checkout without the patch's `backup.env`, such as that of CI, deploy with the secret that the cluster has.
+pub async fn keep_stored_password(client: &Client, to_set: &mut ToSet, app: &str) -> Result<(), Failure> {
+    let secret = PatchOptions::secret();
+    let is_absent = to_set.get(&secret).is_some_and(|file| source(file).is_err_and(|why| why.exit == Exit::NotFound));
+    if is_absent && has_stored_password(client, app).await? {
+        to_set.remove(&secret);
+    }
+    Ok(())
+}
+
+/// Whether the cluster has the secret of an app's patch.
+pub async fn has_stored_password(client: &Client, app: &str) -> Result<bool, Failure> {
+    let name = PatchOptions::secret().of(app);
+    Ok(client.secrets().await?.data.secrets.iter().any(|row| row.name == name))
 }
 
 /// Like [`load`], for a plan, which needs no secret. Returns a note for each one that cannot be read.

@@ -34,6 +34,7 @@ pub async fn transfer(client: &Client, app: &str, spec: AppSpec) -> Result<AppSp
         passwords: Default::default(),
         warnings: Vec::new(),
         conditions: Vec::new(),
+        patch: Default::default(),
     };
     Deadline::enforce(STALL_MAX, async |deadline| {
         let paths = LocalPaths::compare(client, &mut loaded, Some(deadline)).await?;

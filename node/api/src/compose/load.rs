@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rialto_node_base::json::check_size;
 use rialto_node_base::pool::Permit;
+use rialto_operations::findings::PatchOptions;
 use rialto_protocol::api::{ErrorCode, VolumeRow};
 use rialto_protocol::compose::build::Build;
 use rialto_protocol::compose::{
@@ -174,8 +175,12 @@ fn read(
         keep_shipped(&mut spec, &update.deployed, &|source| join(&first, source).is_some_and(is_new));
         update.keep_secrets(&mut secrets);
     }
+    keep_stored_password(&files, &mut secrets);
     let secrets = read_secrets(&files, &app, secrets, report);
-    let (paths, notes) = paths::resolve(&files, &first, &app, &mut spec, volumes, report);
+    let (paths, mut notes) = paths::resolve(&files, &first, &app, &mut spec, volumes, report);
+    if sources.iter().any(|source| source.name == PatchOptions::FILE) {
+        notes.insert(0, format!("also read {}", PatchOptions::FILE));
+    }
 
     let mut is_unchanged = false;
     if let Some(update) = update
@@ -231,7 +236,10 @@ fn sources(files: &Files, mut named: Vec<String>, options: &Options) -> Result<V
         let first = |names: [&'static str; 4]| names.into_iter().find(|name| files.get(name).is_some());
         let top = files.below("").map(|(path, _)| path).filter(|path| is_yaml(path) && !path.contains('/'));
         named = match (first(FILE_NAMES), &top.collect::<Vec<_>>()[..]) {
-            (Some(file), _) => [file].into_iter().chain(first(OVERRIDE_NAMES)).map(String::from).collect(),
+            (Some(file), _) => {
+                let patch = files.get(PatchOptions::FILE).is_some().then_some(PatchOptions::FILE);
+                [file].into_iter().chain(first(OVERRIDE_NAMES)).chain(patch).map(String::from).collect()
+            }
             (None, [only]) => vec![only.to_string()],
             (None, _) => {
                 let problem = Problem::invalid("cannot tell which file of the upload is the Compose file");
@@ -303,6 +311,14 @@ fn embed_seccomp_profiles(files: &Files, first: &str, spec: &mut AppSpec, report
                 report.error(&format!("services.{name}.security_opt"), message, "upload the profile as a JSON file");
             }
         }
+    }
+}
+
+/// A repository has the patch, but not the file with the backups' password. The deploy then needs the stored secret.
+fn keep_stored_password(files: &Files, to_set: &mut ToSet) {
+    let secret = PatchOptions::secret();
+    if matches!(to_set.get(&secret), Some(Content::File(path)) if content(files, "", path).is_err()) {
+        to_set.remove(&secret);
     }
 }
 

@@ -33,7 +33,7 @@ pub struct ComposeUpload {
     /// The Compose files and the files that they refer to: at most 2,000 files and 8 MiB.
     pub files: Vec<UploadedFile>,
     /// The paths of the Compose files, of which later ones take precedence. The default is `COMPOSE_FILE`, or the file
-    /// with a standard name and its override file, or the only YAML file in the top directory.
+    /// with a standard name, its override file and `compose.rialto.yaml`, or the only YAML file in the top directory.
     pub compose_files: Vec<String>,
     /// The app's name. It overrides the name in the files.
     pub app: Option<String>,

@@ -10,6 +10,7 @@ use rialto_builds::{BuildRequest, Project};
 use rialto_node_workers::program::Chunks;
 use rialto_node_workers::sources::Fetched;
 use rialto_node_workers::system_task::new_change;
+use rialto_operations::findings::PatchOptions;
 use rialto_operations::sources::{Reading, Refusal};
 use rialto_protocol::api::ErrorCode;
 use rialto_protocol::compose::build::Build;
@@ -90,7 +91,8 @@ async fn parse(
     variables: &BTreeMap<String, String>,
 ) -> Result<App, Refusal> {
     let spec = &fetched.spec;
-    let mut usual = BTreeSet::from_iter(FILE_NAMES.into_iter().chain(OVERRIDE_NAMES).chain([".env"]).map(String::from));
+    let usual = FILE_NAMES.into_iter().chain(OVERRIDE_NAMES).chain([PatchOptions::FILE, ".env"]);
+    let mut usual = BTreeSet::from_iter(usual.map(String::from));
     if spec.files.is_empty() && !FILE_NAMES.iter().any(|name| checkout.tree.has_file(name)) {
         // A single YAML file may have any name.
         usual.extend(checkout.tree.top().filter(|path| is_yaml(path)).map(String::from));

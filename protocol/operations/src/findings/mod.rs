@@ -22,6 +22,8 @@ use rialto_protocol::view::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use patch::{Loss, is_patched};
 pub use patch::{Patch, PatchOptions, patch};
 pub use route_errors::RouteWatch;
 pub(crate) use route_errors::failing_routes;

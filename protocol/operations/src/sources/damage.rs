@@ -10,6 +10,7 @@ use rialto_protocol::model::{AppSpec, ServiceSpec};
 use serde_json::Value;
 
 use super::{Previous, SourceSpec};
+use crate::findings::{Loss, PatchOptions};
 
 /// How the files of a commit were read.
 #[derive(Clone, Debug, Default)]
@@ -65,6 +66,12 @@ pub fn damage(
     if all.is_empty() {
         let removed = previous.variables.iter().filter(|name| reading.open_variables.contains(*name));
         all.extend(removed.map(|name| format!("the files still use {name}, which the source no longer sets")));
+    }
+
+    let loss = Loss::of(&source.name, now, then);
+    let lost = loss.phrases();
+    if loss.lacks_patch && !lost.is_empty() {
+        all.push(format!("it lacks the settings from {}: {}", PatchOptions::FILE, lost.join(", ")));
     }
     all.extend(data_notes(&source.name, now, then));
     all
@@ -150,6 +157,19 @@ mod tests {
         let reading = Reading { open_variables: ["USED".into()].into(), ..Reading::default() };
         let found = damage(&SourceSpec::default(), &previous, &reading, &app(None, ""), &app(None, ""));
         assert_eq!(found, ["the files still use USED, which the source no longer sets"]);
+    }
+
+    #[test]
+    fn a_commit_without_the_patch_is_damage() {
+        let read = |keys: &str| {
+            let text = format!("services: {{web: {{image: web, {keys}}}}}");
+            rialto_protocol::compose::parse(&text, "compose.yaml").unwrap().spec
+        };
+        let patched = read("x-rialto: {drill: {schedule: '@weekly'}}, deploy: {labels: {rialto.patch: drill}}");
+        let of =
+            |now| damage(&SourceSpec::default(), &Previous::default(), &Reading::default(), now, &read("")).concat();
+        assert_eq!(of(&patched), "it lacks the settings from compose.rialto.yaml: the scheduled drills");
+        assert_eq!(of(&read("x-rialto: {drill: {schedule: '@weekly'}}")), "");
     }
 
     #[test]

@@ -188,3 +188,25 @@ async fn a_plan_finds_what_its_deploy_refuses() {
     }
     assert_eq!(deploy(&api, &in_docker("renamed", "ports: ['8000:80']")).await.0, 200);
 }
+
+#[tokio::test]
+async fn the_patch_is_read_with_the_default_files_and_needs_no_password_file() {
+    let (api, _peer) = peer().await;
+    let patch = "services: {web: {user: '5', volumes: ['data:/data']}}
+volumes: {data: {x-rialto: {backup: {to: 's3:https://s3.test/a', secret: rialto-backup}}}}
+secrets: {rialto-backup: {file: backup.env}}";
+    let mut files = upload(&[("compose.yaml", WEB), ("compose.rialto.yaml", patch)]);
+    let answer = plan(&api, &files).await;
+    assert!(listed(&answer["errors"]).concat().contains("shop/rialto-backup"), "{answer}");
+
+    let credentials = "RESTIC_PASSWORD=a\nAWS_ACCESS_KEY_ID=b\nAWS_SECRET_ACCESS_KEY=c";
+    let whole = upload(&[("compose.yaml", WEB), ("compose.rialto.yaml", patch), ("backup.env", credentials)]);
+    let (status, answer) = deploy(&api, &whole).await;
+    assert_eq!(status, 200, "{answer}");
+    let answer = plan(&api, &files).await;
+    assert_eq!(answer["plan"]["notes"][0], "also read compose.rialto.yaml", "{answer}");
+    assert_eq!(answer["plan"]["services"][0]["change"], "unchanged");
+
+    files["compose_files"] = json!(["compose.yaml"]);
+    assert_eq!(plan(&api, &files).await["plan"]["services"][0]["change"], "changed");
+}

@@ -5,6 +5,7 @@
 //! - The file repeats what an earlier one may have set, because users write it over that one.
 //! - Names and values are quoted, and each comment is one line, so no text of an app becomes YAML.
 
+mod loss;
 mod services;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use rialto_protocol::model::volume::Named;
 use serde_json::json;
 
 use super::FindingRow;
+pub use loss::{Loss, is_patched};
 
 /// The secret with the password of the backups, and its file.
 const SECRET: &str = "rialto-backup";
@@ -41,11 +43,23 @@ pub struct PatchOptions {
     pub usage: BTreeMap<String, (u64, u64)>,
     /// The ignore files of Git and of builds that do not hide [`PatchOptions::SECRET_FILE`] yet.
     pub ignore_files: Vec<String>,
+    /// Whether the user need not create [`PatchOptions::SECRET_FILE`].
+    #[doc(hidden)]
+    pub has_secret_file: bool,
 }
 
 impl PatchOptions {
     /// The file with the password of the backups, in the app's directory.
     pub const SECRET_FILE: &'static str = SECRET_FILE;
+    /// The name under which Rialto reads the patch beside an app's default files.
+    #[doc(hidden)]
+    pub const FILE: &'static str = "compose.rialto.yaml";
+
+    /// The secret that holds [`PatchOptions::SECRET_FILE`].
+    #[doc(hidden)]
+    pub fn secret() -> Named {
+        Named::Own(SECRET.into())
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -83,17 +97,16 @@ pub fn patch(app: &str, spec: &AppSpec, findings: &[FindingRow], options: &Patch
         newly_synced: Vec::new(),
     };
     let volumes = writer.volumes();
-    let services = writer.services();
+    let services = writer.services(!volumes.is_empty());
     let mut secrets = Entries::new();
     if writer.needs_secret {
         secrets.insert(SECRET.into(), vec![format!("file: {SECRET_FILE}  # keep it out of Git and of images")]);
     }
     writer.add_cluster_steps();
 
-    let mut yaml = comment(&format!(
-        "Rialto's settings for {app}. They override those of earlier files. Name this file in every deploy:"
-    ));
-    yaml += &comment("  rialto deploy -f compose.yaml -f compose.rialto.yaml");
+    let mut yaml = comment(&format!("Rialto's settings for {app}. They override those of earlier files."));
+    yaml += &comment(&format!("`rialto deploy` reads this file as {}, beside the Compose file.", PatchOptions::FILE));
+    yaml += &comment("`rialto check --patch --write` updates it.");
     for (reason, command) in &writer.steps {
         yaml += &format!("#\n{}", comment(reason));
         yaml.extend(command.iter().map(|command| comment(&format!("  {command}"))));
@@ -230,12 +243,17 @@ impl Writer<'_> {
     }
 
     fn add_secret_steps(&mut self) {
-        let reason = "Before the deploy, create the password of the backups. Keep a copy outside the cluster:";
-        let command =
-            format!("(set -C; umask 077; echo \"RESTIC_PASSWORD=$(head -c 24 /dev/urandom | base64)\" >{SECRET_FILE})");
-        self.steps.push((reason.into(), Some(command)));
         let to = self.options.backup_to.as_deref().unwrap_or_default();
+        if !self.options.has_secret_file {
+            let reason = "Before the deploy, create the password of the backups. Keep a copy outside the cluster:";
+            let command = format!(
+                "(set -C; umask 077; echo \"RESTIC_PASSWORD=$(head -c 24 /dev/urandom | base64)\" >{SECRET_FILE})"
+            );
+            self.steps.push((reason.into(), Some(command)));
+        }
+
         let access = match to.split(':').next() {
+            Some("s3" | "sftp") if self.options.has_secret_file => return,
             Some("s3") => format!("Add AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to {SECRET_FILE}."),
             Some("sftp") => format!("Add SSH_PRIVATE_KEY and SSH_KNOWN_HOSTS to {SECRET_FILE}."),
             _ => format!(
@@ -261,7 +279,7 @@ impl Writer<'_> {
 }
 
 fn is_from_a_patch(policy: &BackupPolicy) -> bool {
-    policy.secret == Some(Named::Own(SECRET.into()))
+    policy.secret == Some(PatchOptions::secret())
 }
 
 fn extension(settings: Vec<String>) -> impl Iterator<Item = String> {

@@ -15,15 +15,16 @@ use serde_json::json;
 use super::{Entries, Writer, extension, quoted};
 
 /// Its value has the hosts of the patch's routes, and these words.
-const LABEL: &str = "rialto.patch";
+pub(super) const LABEL: &str = "rialto.patch";
 const PORTS: &str = "ports";
 const DRILL: &str = "drill";
 const ROLLBACK: &str = "rollback";
+const MIRRORS: &str = "mirrors";
 /// SSH, mail, DNS, databases and queues. A route never guesses these.
 const OTHER_PORTS: [u16; 10] = [22, 25, 53, 2181, 3306, 5432, 5672, 6379, 9092, 27017];
 
 impl Writer<'_> {
-    pub(super) fn services(&mut self) -> Entries {
+    pub(super) fn services(&mut self, has_volumes: bool) -> Entries {
         let mut routes: BTreeMap<&str, Vec<Route>> = BTreeMap::new();
         let hosts: BTreeMap<_, _> =
             self.options.routes.iter().map(|(service, one)| (&one.host, (service, one))).collect();
@@ -34,6 +35,8 @@ impl Writer<'_> {
             }
         }
         let mut needs_drill = self.needs_drill();
+        // A deploy recognizes a forgotten patch by its label or its secret. Mirrors alone would leave neither.
+        let mut needs_mark = has_volumes && !self.needs_secret;
         let mut entries = Entries::new();
         let marked = self.spec.clone().with_servers_marked();
         for (name, service) in &marked.services {
@@ -75,6 +78,9 @@ impl Writer<'_> {
             let gets_first_route = !own.is_empty() && !service.gets_requests() && lacks_rollback(service);
             let rolls_back = is_found || gets_first_route || earlier.contains(ROLLBACK);
             added.extend(rolls_back.then_some(ROLLBACK));
+            if service.container.mounts.has_named() && std::mem::take(&mut needs_mark) {
+                added.push(MIRRORS);
+            }
 
             if !added.is_empty() {
                 let words = quoted(&added.join(" "));
