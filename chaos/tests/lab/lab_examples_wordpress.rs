@@ -56,7 +56,7 @@ fn follow_readme(lab: &Lab, target: &str, webhook: &str) {
     let readme = fs::read_to_string(example("wordpress/README.md")).unwrap();
     let block = readme.split("```sh\n").nth(2).and_then(|rest| rest.split("```").next()).unwrap();
     let block = block.replace("/mnt/nas/backups", target).replace("https://alerts.example.com", webhook);
-    assert_eq!(block.lines().count(), 6);
+    assert_eq!(block.lines().count(), 5);
     fs::copy(example("wordpress/compose.yaml"), lab.folder().join("compose.yaml")).unwrap();
     let cli = lab.machine(0).cli_command(&[]);
     let path = format!("{}:/usr/bin:/bin", Path::new(cli.get_program()).parent().unwrap().display());
