@@ -96,7 +96,7 @@ VERIFY = [
     ignored("lab-cluster", labs("backup clients failover quotas registry_faults replacements upgrade")),
     ignored("lab-confined", labs("confined_runs")),
     ignored("lab-network", labs("doctor fallback floating routes sites"), jobs=2),
-    ignored("lab-backups", labs("recovery snapshots volume_backups")),
+    ignored("lab-backups", labs("manual recovery snapshots volume_backups")),
     ignored("lab-survival", labs("survival")),
     ignored("lab-mirrors", f"{labs('mirrors')} - {KILLS} - {PRESSURE}"),
     ignored("lab-forecast", labs("forecast")),

@@ -8,6 +8,7 @@ mod output;
 mod outside;
 pub mod page;
 mod reader;
+mod short_path;
 
 use std::fs;
 
@@ -66,6 +67,8 @@ fn the_recovery_pages_cure_a_full_disk_a_dead_machine_and_a_lost_quorum() {
     }
     tutorial.skip_to("6.");
     reader.follow(&mut tutorial, "6.");
+    // These pages need only `backup.env`. Backups of the notes would change their output.
+    reader.run("rm compose.rialto.yaml");
     deploy_wiki(&reader, "m2");
 
     recover_full_disk(&mut reader);

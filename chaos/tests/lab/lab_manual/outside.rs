@@ -41,7 +41,11 @@ impl Outside {
             let scanned = run_within(machine.inside("ssh-keyscan").arg(machine.address().to_string()), TIMEOUT);
             scanned.and_then(|output| output.ok()).map_err(|error| error.to_string())
         };
-        until("sshd", TIMEOUT, listens).unwrap();
+        let (keys, _) = until("sshd", TIMEOUT, listens).unwrap();
+
+        // The reader's first login, which `ssh-copy-id` makes, leaves this file.
+        fs::create_dir_all(lab.folder().join(".ssh")).unwrap();
+        fs::write(lab.folder().join(".ssh/known_hosts"), keys.stdout).unwrap();
         outside
     }
 }

@@ -14,7 +14,7 @@
 mod acme;
 mod certificates;
 pub mod client;
-mod pebble;
+pub mod pebble;
 mod process;
 mod protocols;
 mod real_apps;

@@ -144,6 +144,11 @@ impl Pebble {
         path.display().to_string()
     }
 
+    /// What follows `--directory` in a command line.
+    pub fn directory_arguments(&self) -> [String; 3] {
+        [self.directory(), "--ca".into(), self.folder.join("pebble.pem").display().to_string()]
+    }
+
     /// Runs `rialto route acme`.
     pub fn enable(&self, at: &Machine) {
         let (directory, root) = (self.directory(), self.folder.join("pebble.pem").display().to_string());
