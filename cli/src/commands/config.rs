@@ -6,7 +6,7 @@ use crate::exit::Failure;
 use crate::output::Output;
 
 pub fn config(out: Output, config: &Config) -> Result<(), Failure> {
-    let (loaded, merged) = file::read_with(&config.files, rialto_compose::load_and_merge)?;
+    let (loaded, merged) = file::read_with(&config.files, None, rialto_compose::load_and_merge)?;
     file::warn(&loaded.warnings);
 
     let merged = merged.named(&loaded.app);
