@@ -20,7 +20,7 @@ secrets: {key: {file: diary.env}}`);
   await page.getByText(/serious finding/).waitFor();
   const findings = page.getByRole("region", { name: "Findings" });
   await findings.getByText("volume diary/pages has only one copy").waitFor();
-  await findings.getByText("backup_unproven").waitFor();
+  await findings.getByText("no drill has restored diary").waitFor();
   await page.getByRole("button", { name: "Back up" }).click();
   await page.getByRole("dialog", { name: "Backed up diary" }).getByRole("button", { name: "Close" }).click();
   await cheapenKeys("word");
@@ -33,7 +33,10 @@ secrets: {key: {file: diary.env}}`);
 test("the menu and the names of volumes fit a laptop's screen", async (t) => {
   const { page } = await open(t, { path: "/volumes" });
   await page.setViewportSize({ width: 1360, height: 850 });
-  assert.equal(await page.getByText("diary/pages").evaluate((name) => name.getClientRects().length), 1);
+  assert.equal(
+    await page.getByText("diary/pages", { exact: true }).evaluate((name) => name.getClientRects().length),
+    1,
+  );
   assert.ok(await page.locator(".sidebar nav").evaluate((menu) => menu.scrollHeight <= menu.clientHeight));
 });
 
@@ -43,7 +46,7 @@ test("an app's page drills and restores the app", async (t) => {
   page.setDefaultTimeout(2 * TIMEOUT_MS);
   await page.getByRole("button", { name: "Drill" }).click();
   await page.getByRole("dialog", { name: "The drill of diary passed" }).getByRole("button", { name: "Close" }).click();
-  await page.getByText("backup_unproven").waitFor({ state: "detached" });
+  await page.getByText("no drill has restored diary").waitFor({ state: "detached" });
 
   await exec("echo second >/srv/page");
   await page.getByRole("button", { name: "Restore" }).click();

@@ -19,7 +19,7 @@ function list(findings) {
     h(
       "li",
       { class: finding.cause && "consequence" },
-      badge(finding.kind, isSerious(finding) ? "bad" : "warn"),
+      badge(finding.severity, isSerious(finding) ? "bad" : "warn"),
       h("div", null, prose(finding.text), h("small", { class: "muted" }, "Cure: ", prose(finding.cure))),
     );
   return findings.length > 0 && h("ul", { class: "findings" }, findings.map(item));
