@@ -47,7 +47,7 @@ pub fn timeout(timeout: Duration) -> String {
     format!("{} s", decimal(timeout.as_millis() as u64, 3))
 }
 
-/// Formats a code of the API, such as `no_reservation`, as words.
+/// Formats a code of the API, such as `over_budget`, as words.
 pub fn words(code: &str) -> String {
     code.replace('_', " ")
 }

@@ -129,8 +129,8 @@ fn text(rows: &[FindingRow]) -> String {
         let indent = if row.cause.is_some() { "    " } else { "" };
         let namespace = row.namespace.as_deref().filter(|namespace| *namespace != NAMESPACE);
         let place = namespace.map(|namespace| format!(" in namespace {namespace}")).unwrap_or_default();
-        let kind = human::words(&row.kind);
-        text += &format!("{indent}{}  {kind}  {}{place}\n", row.severity.word(), one_line(&row.subject));
+        // Users look the kind up in the manual, and write it in `x-rialto.accept`.
+        text += &format!("{indent}{}  {}  {}{place}\n", row.severity.word(), row.kind, one_line(&row.subject));
         for line in [one_line(&row.text), format!("cure: {}", one_line(&row.cure))] {
             text += &format!("{indent}  {}\n", in_suggestions(&line));
         }
