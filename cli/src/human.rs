@@ -5,6 +5,10 @@ use std::time::Duration;
 use jiff::Timestamp;
 use rialto_primitives::{decimal, parse_duration_ms};
 pub use rialto_protocol::model::format::count;
+use rialto_protocol::model::format::dimension;
+use rialto_protocol::model::resources::{
+    CPU_MILLIS, DISK_BYTES, GPU_SHARE, MEMORY_BYTES, SPARE_CPU_MILLIS, SPARE_MEMORY_BYTES,
+};
 
 /// Formats bytes in the largest unit that gives at least 1: `64 MiB`, `1.5 GiB`.
 pub fn bytes(bytes: u64) -> String {
@@ -50,6 +54,18 @@ pub fn timeout(timeout: Duration) -> String {
 /// Formats a code of the API, such as `over_budget`, as words.
 pub fn words(code: &str) -> String {
     code.replace('_', " ")
+}
+
+/// Puts the resources in the reasons of pending tasks into words: `2 × full: memory_bytes` becomes `2 × full: memory`.
+/// Peers store those reasons and serve them as JSON, so only the text for people changes.
+pub fn reasons(text: &str) -> String {
+    let mut text = text.to_owned();
+    for lead in ["too small", "full", "hard limit"] {
+        for name in [CPU_MILLIS, MEMORY_BYTES, SPARE_CPU_MILLIS, SPARE_MEMORY_BYTES, DISK_BYTES, GPU_SHARE] {
+            text = text.replace(&format!("{lead}: {name}"), &format!("{lead}: {}", dimension(name)));
+        }
+    }
+    text
 }
 
 /// Formats a time of the API as all tables and text views show it: RFC 3339 in UTC, to the second. [`moment`] parses
@@ -126,6 +142,12 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_resources_of_reasons_are_put_into_words() {
+        let shown = reasons("2 × full: memory_bytes; 1 × too small: cpu_millis; set `memory_bytes`");
+        assert_eq!(shown, "2 × full: memory; 1 × too small: cpu; set `memory_bytes`");
+    }
 
     #[test]
     fn sizes_are_short() {

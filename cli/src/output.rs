@@ -57,7 +57,8 @@ impl Output {
 /// Prints a message on stderr, ignoring write errors.
 pub fn report(text: impl AsRef<str>) {
     end_silence();
-    let _ = writeln!(io::stderr().lock(), "{}", printable(&crate::namespace::in_suggestions(text.as_ref())));
+    let text = crate::human::reasons(text.as_ref());
+    let _ = writeln!(io::stderr().lock(), "{}", printable(&crate::namespace::in_suggestions(&text)));
 }
 
 /// Warns of the machines that are missing from a response, if there are any.

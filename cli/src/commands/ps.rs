@@ -152,7 +152,7 @@ fn cells(Listed { row, tier }: &Listed<'_>, now: u64) -> Vec<String> {
         row.address.clone().unwrap_or_default(),
         ports(row),
         or_dash(age),
-        row.reason.clone().unwrap_or_default(),
+        row.reason.as_deref().map(human::reasons).unwrap_or_default(),
     ]
 }
 

@@ -362,7 +362,7 @@ pub fn decide<'a>(
     awards
 }
 
-/// Summarizes the decline reasons, most frequent first, as in `2 × full: memory`.
+/// Summarizes the decline reasons, most frequent first, as in `2 × full: memory_bytes`.
 pub fn summary(declines: &BTreeMap<PeerId, DeclineReason>) -> Vec<String> {
     let mut counts: BTreeMap<&DeclineReason, u32> = BTreeMap::new();
     for reason in declines.values() {

@@ -160,7 +160,7 @@ fn task_table(tasks: &[Task], now: u64) -> String {
             restarts.to_string(),
             or_dash(row.started_at.as_ref().and_then(|at| human::age(at, now))),
             network_rates.map(rates).unwrap_or_default(),
-            row.reason.clone().unwrap_or_default(),
+            row.reason.as_deref().map(human::reasons).unwrap_or_default(),
         ]
     };
     table::table(&TASK_HEADER, &OPTIONAL, &tasks.iter().map(cells).collect::<Vec<_>>())

@@ -9,7 +9,6 @@ use crate::base::codec::is_default;
 use crate::base::ids::{AppId, BidId, ClaimId, PeerId};
 use crate::model::access::Role;
 use crate::model::constraint::Constraint;
-use crate::model::format::dimension;
 use crate::model::gpus::GpuSelection;
 use crate::model::rank::Rank;
 use crate::model::{Container, Guard, NetworkMode, OnLost, PortSpec, PullPolicy, Resources, ServiceRef};
@@ -184,8 +183,8 @@ pub const INABILITY: &str = "it cannot ";
 impl std::fmt::Display for DeclineReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            DeclineReason::TooSmall(name) => write!(f, "too small: {}", dimension(name)),
-            DeclineReason::Full(name) => write!(f, "full: {}", dimension(name)),
+            DeclineReason::TooSmall(dimension) => write!(f, "too small: {dimension}"),
+            DeclineReason::Full(dimension) => write!(f, "full: {dimension}"),
             DeclineReason::Draining => f.write_str("draining"),
             DeclineReason::Constraint(constraint) => write!(f, "not {constraint}"),
             DeclineReason::Forbidden(ask) => write!(f, "does not allow {ask}"),
@@ -195,9 +194,7 @@ impl std::fmt::Display for DeclineReason {
             DeclineReason::Volume { volume, on: None } => write!(f, "there is no volume {volume}"),
             DeclineReason::Queued => f.write_str("capacity is reserved for tasks ahead in the queue"),
             DeclineReason::Quota(reason) | DeclineReason::Policy(reason) => f.write_str(reason),
-            DeclineReason::Rights(Shortfall { dimension: name, held: Some(_), .. }) => {
-                write!(f, "hard limit: {}", dimension(name))
-            }
+            DeclineReason::Rights(Shortfall { dimension, held: Some(_), .. }) => write!(f, "hard limit: {dimension}"),
             DeclineReason::Rights(_) => f.write_str("hard limit: no spare rights, and no quorum of the lock group"),
             DeclineReason::Isolated => f.write_str("isolated from all other machines"),
             DeclineReason::NoExecutor(reason) => match reason.strip_prefix(INABILITY) {
