@@ -13,9 +13,15 @@ use crate::Shared;
 /// The `where` of the refusal.
 const REMOVED: &str = "membership";
 
-/// Whether a removed machine refuses a route. A backup only reads, and may be the reason why the machine still runs.
+/// Whether a removed machine refuses a route.
 pub fn is_needed_for(method: &Method, path: &str) -> bool {
-    !method.is_safe() && path != "/v1/backup"
+    match path {
+        // These only read. A backup may be the reason why the machine still runs.
+        "/v1/backup" | "/v1/foresee" => false,
+        // These make changes, although their sessions start with a `GET`.
+        "/v1/builds" | "/v1/volumes/{name}/restore" => true,
+        _ => !method.is_safe(),
+    }
 }
 
 /// The middleware of the routes that need a member.

@@ -35,13 +35,16 @@ async fn a_removed_machine_refuses_every_change_and_says_why() {
     let (_member, removed) = member_and_removed().await;
     let server = TestApi::of_peer(&removed);
 
-    let changes = api::routes().into_iter().filter(|(method, path)| !method.is_safe() && *path != "/v1/backup");
+    let (reads, sessions) = (["/v1/backup", "/v1/foresee"], ["/v1/builds", "/v1/volumes/{name}/restore"]);
+    let mut changes = api::routes();
+    changes.retain(|(method, path)| sessions.contains(path) || !(method.is_safe() || reads.contains(path)));
     for (method, path) in changes {
         let path = path.replace(['{', '}', '*'], "");
         let (status, error) = server.send(method.as_str(), &path, "{}".into()).await;
         assert_eq!((status, &error["code"], &error["message"]), (503, &json!("busy"), &json!(WHY)), "{method} {path}");
     }
     assert_eq!(server.get("/v1/healthz").await.0, 503);
+    assert_ne!(server.send("POST", "/v1/foresee", "{}".into()).await.0, 503);
 
     let (_, status) = server.get("/v1/status").await;
     let is_notice = |text: &serde_json::Value| text.as_str().unwrap().starts_with(WHY);
