@@ -235,13 +235,23 @@ fn headline(service: &ServicePlan) -> String {
 fn line(field: &FieldChange) -> String {
     let name = one_line(&field.field);
     match (&field.before, &field.after) {
-        (None, Some(after)) => format!("+ {name}: {}", one_line(after)),
-        (Some(before), None) => format!("- {name}: {}", one_line(before)),
+        (None, Some(after)) => format!("+ {name}: {}", shown_value(after)),
+        (Some(before), None) => format!("- {name}: {}", shown_value(before)),
         (before, after) => {
-            let or_nothing = |value: &Option<String>| value.as_deref().map(one_line).unwrap_or_default();
+            let or_nothing = |value: &Option<String>| value.as_deref().map(shown_value).unwrap_or_default();
             format!("~ {name}: {} -> {}", or_nothing(before), or_nothing(after))
         }
     }
+}
+
+/// A mask hides the rest of a value. This adds the end of the string or list, which the JSON output lacks.
+fn shown_value(value: &str) -> String {
+    let end = match value.as_bytes() {
+        [b'"', .., b'*'] => "\"",
+        [b'[', b'"', .., b'*'] => "\"]",
+        _ => "",
+    };
+    one_line(value) + end
 }
 
 #[cfg(test)]
@@ -311,5 +321,14 @@ note: db may run twice
         assert_eq!(tree(&worded, true), "shop: no changes\n");
         worded.secrets = vec!["shop/key".into()];
         assert_eq!(tree(&worded, true), "shop\n~ secret shop/key gets a new value\n");
+    }
+
+    #[test]
+    fn a_masked_value_gets_its_closing_quote() {
+        assert_eq!(shown_value(r#""postgres://app:********"#), r#""postgres://app:********""#);
+        assert_eq!(shown_value(r#"["redis-cli","-a","********"#), r#"["redis-cli","-a","********"]"#);
+        for whole in ["********", r#""a*""#, r#"["ls","*"]"#] {
+            assert_eq!(shown_value(whole), whole);
+        }
     }
 }

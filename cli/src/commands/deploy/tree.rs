@@ -61,7 +61,7 @@ fn task(app: &str, row: &TaskRow, image: &str, pulls: &[PullRow]) -> String {
         None => state(row),
     };
     let reason = row.reason.as_ref().map(|reason| format!(": {}", in_suggestions(reason))).unwrap_or_default();
-    one_line(&crate::human::reasons(&format!("{name}{place}: {stands}{reason}")))
+    one_line(&human::reasons(&format!("{name}{place}: {stands}{reason}")))
 }
 
 fn pulling(pull: &PullRow) -> String {

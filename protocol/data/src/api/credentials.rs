@@ -87,21 +87,8 @@ impl WordedPlan {
 
 fn mask_change(change: &mut FieldChange) {
     for value in [&mut change.before, &mut change.after].into_iter().flatten() {
-        let shown = mask(variable_in(&change.field), value);
-        if shown != *value {
-            *value = closed(shown);
-        }
+        *value = mask(variable_in(&change.field), value);
     }
-}
-
-/// Adds the end of a string or a list of strings, which the mask has hidden.
-fn closed(masked: String) -> String {
-    let end = match masked.as_bytes() {
-        [b'"', ..] => "\"",
-        [b'[', b'"', ..] => "\"]",
-        _ => "",
-    };
-    masked + end
 }
 
 /// Drops the start of a path that leads to a variable.
@@ -276,14 +263,14 @@ mod tests {
     }
 
     #[test]
-    fn a_masked_value_of_a_plan_keeps_its_closing_quote() {
+    fn a_plan_masks_passwords_but_no_valid_backup_target() {
         for (field, value, shown) in [
-            ("environment.URL", r#""postgres://app:hunter2@db""#, r#""postgres://app:********""#),
-            ("command", r#"["redis-cli","-a","hunter2"]"#, r#"["redis-cli","-a","********"]"#),
+            ("environment.URL", r#""postgres://app:hunter2@db""#, r#""postgres://app:********"#),
+            ("command", r#"["redis-cli","-a","hunter2"]"#, r#"["redis-cli","-a","********"#),
             ("environment.PASSWORD", r#""hunter2""#, MASK),
             ("x-rialto.backup.to", r#""sftp:u@nas:/srv""#, r#""sftp:u@nas:/srv""#),
-            ("x-rialto.backup.to", r#""sftp://u:hunter2@nas/srv""#, r#""sftp://u:********""#),
-            ("environment.backup.to", r#""sftp:hunter2@db:22""#, r#""sftp:********""#),
+            ("x-rialto.backup.to", r#""sftp://u:hunter2@nas/srv""#, r#""sftp://u:********"#),
+            ("environment.backup.to", r#""sftp:hunter2@db:22""#, r#""sftp:********"#),
         ] {
             let mut change = FieldChange { field: field.into(), before: None, after: Some(value.into()) };
             mask_change(&mut change);
