@@ -74,6 +74,12 @@ fn resolve_environment(service: &mut Node, values: &BTreeMap<String, String>, se
     let keeps_files = !env_files.is_disjoint(secret_files);
 
     let mut entries = service.take("environment").map(|entry| entries_of(entry.value)).unwrap_or_default();
+
+    // A variable that comes from a secret may keep a plain value for Docker Compose. That value is the secret's content.
+    if let Some(from_secrets) = service.get("x-rialto").and_then(|extension| extension.get("secret_env")) {
+        entries.retain(|entry| from_secrets.get(&entry.key).is_none());
+    }
+
     for entry in entries.iter_mut().filter(|entry| has_no_value(entry)) {
         if let Some(value) = values.get(&entry.key) {
             entry.value.value = Value::Scalar(value.clone());

@@ -105,6 +105,17 @@ secrets: {file: {file: db.env}, variable: {environment: TOKEN}}";
     assert_eq!(app.secrets.len(), 2);
 }
 
+#[test]
+fn the_plain_value_of_a_variable_from_a_secret_is_never_printed() {
+    let patch = "services: {web: {x-rialto: {secret_env: {PASSWORD: key}}}}\nsecrets: {key: {environment: TOKEN}}";
+    let files = Files(&[("web.env", "PASSWORD=hunter2\n"), (".env", "TOKEN=hunter2\n")]);
+    for plain in ["environment: {PASSWORD: '${TOKEN}'}", "environment: ['PASSWORD=${TOKEN}']", "env_file: web.env"] {
+        let text = format!("services: {{web: {{image: web, {plain}}}}}");
+        let (yaml, _) = merged(&[text.as_str(), patch], &Options::default(), &files);
+        assert!(!yaml.contains("hunter") && yaml.contains("PASSWORD: key"), "{yaml}");
+    }
+}
+
 proptest! {
     #[test]
     fn any_text_survives(text in r#"([a-z0-9 \n\t\r$:#'"\\{}.~|-]|[^\x00]|true|null|\n\n){0,12}"#) {
