@@ -167,6 +167,7 @@ fn a_patch_that_is_named_is_read_once() {
     }
     project.write(".env", "COMPOSE_FILE=compose.yaml");
     assert!(project.ok("plan --offline").contains("compose.rialto.yaml is not read"));
+    assert!(project.ok("config").contains("compose.rialto.yaml is not read"));
 }
 
 #[test]
