@@ -164,7 +164,10 @@ fn a_source_over_ssh_has_only_the_rights_of_its_namespace() {
     // The idle task of git must not hold a drain up until the next poll.
     fails_with(&["source", "update", "shop", "--interval", "1h"], "outside");
     machine.done(&["machine", "drain", machine.name()]).unwrap();
-    wait_for_output("no task", machine, &["--namespace", "team", "ps"], |output| !output.stdout.contains("running"));
+    let all_tasks = ["--namespace", "team", "ps", "-o", "json"];
+    wait_for_output("no task", machine, &all_tasks, |output| {
+        output.code == 0 && !output.stdout.contains("\"running\"")
+    });
 }
 
 #[test]
