@@ -60,8 +60,13 @@ pub(super) async fn login(machine: &Machine, prompts: Prompts) -> Result<Pipes, 
 async fn start(machine: &Machine, prompts: Prompts) -> Result<Pipes, Failure> {
     let mut command = ssh(machine);
     command.args(["-T", "-x"]).args(OPTIONS.iter().flat_map(|option| ["-o", option]));
-    if let Some(seconds) = default_connect_timeout(machine).await? {
+    let settings = settings(machine).await?;
+    if let Some(seconds) = connect_timeout_for(&settings) {
         command.arg("-o").arg(format!("ConnectTimeout={seconds}"));
+    }
+    if !has_lasting_master(&settings) {
+        // This `ssh` ends with the command. As a master, it would also end the sessions that have come to share it.
+        command.args(["-o", "ControlMaster=no"]);
     }
     if matches!(prompts, Prompts::Forbidden) {
         command.args(["-o", "BatchMode=yes"]);
@@ -103,15 +108,21 @@ fn ssh(machine: &Machine) -> Command {
     command
 }
 
-/// Returns the time to wait for a connection, unless the user's configuration has one.
-async fn default_connect_timeout(machine: &Machine) -> Result<Option<u32>, Failure> {
+/// Returns the user's configuration for the machine, as `ssh -G` prints it.
+async fn settings(machine: &Machine) -> Result<String, Failure> {
     let mut command = ssh(machine);
     command.arg("-G").args(machine.address.arguments()).stdin(Stdio::null());
     // The login itself reports an invalid configuration.
     let settings = command.output().await.map_err(not_started)?.stdout;
-    Ok(connect_timeout_for(&String::from_utf8_lossy(&settings)))
+    Ok(String::from_utf8_lossy(&settings).into_owned())
 }
 
+/// Whether the master of a shared connection is a process of its own.
+fn has_lasting_master(settings: &str) -> bool {
+    settings.lines().any(|line| line.strip_prefix("controlpersist ").is_some_and(|value| value != "no"))
+}
+
+/// Returns the time to wait for a connection, unless the user's configuration has one.
 fn connect_timeout_for(settings: &str) -> Option<u32> {
     let is_set =
         |name: &str| settings.lines().any(|line| line.strip_prefix(name).is_some_and(|value| value != " none"));
@@ -230,5 +241,11 @@ mod tests {
         assert_eq!(connect_timeout_for("user a\nconnecttimeout none\n"), Some(CONNECT_S));
         assert_eq!(connect_timeout_for("connecttimeout none\nproxyjump bastion\n"), Some(CONNECT_BY_PROXY_S));
         assert_eq!(connect_timeout_for("connecttimeout 60\nproxyjump bastion\n"), None);
+    }
+
+    #[test]
+    fn only_a_master_that_persists_outlasts_the_command() {
+        assert!(!has_lasting_master("controlmaster auto\ncontrolpersist no\n"));
+        assert!(has_lasting_master("controlmaster auto\ncontrolpersist 600\n"));
     }
 }

@@ -115,7 +115,9 @@ async fn open(sockets: &[PathBuf]) -> Result<(PathBuf, UnixStream), Refusal> {
         match UnixStream::connect(path).await {
             Ok(socket) => return Ok((path.clone(), socket)),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                let cure = "connect as root, or run `usermod -aG rialto USER` there";
+                // A shared connection keeps the groups that the user had at its login.
+                let cure = "connect as root, or run `usermod -aG rialto USER` there and end any shared connection with \
+                            `ssh -O exit USER@HOST`";
                 return Err((StatusCode::FORBIDDEN, format!("no permission to open {}; {cure}", path.display())));
             }
             Err(error) => reason = format!("{}: {}", path.display(), plain(&error)),

@@ -60,6 +60,8 @@ impl Remote {
         command.arg("-T").args(add.ssh_option.iter().flat_map(|option| ["-o", option.as_str()]));
         // The first value of an option counts, so these are defaults.
         command.args(["-o", "ConnectTimeout=20", "-o", "ServerAliveInterval=15"]);
+        // A context that shared this login would not have the group that `authorize` gives to the user.
+        command.args(["-o", "ControlMaster=no"]);
         if let Some(port) = add.port {
             command.arg("-p").arg(port.to_string());
         }
