@@ -209,3 +209,15 @@ fn machine_add_creates_no_cluster_beside_one_that_is_unreachable_or_not_selected
     laptop.expect("machine add root@new --socket absent.sock", 5, &["absent.sock"]);
     assert_eq!(laptop.take_logins(), "m1 m2 m3");
 }
+
+#[test]
+fn a_new_cluster_is_not_another_name_for_a_known_one() {
+    let (laptop, _peers) = Laptop::with_cluster();
+    let relay = fs::read_to_string(laptop.at("hosts/m1")).unwrap();
+    let responses = "ready 'architecture amd64' 'format deb' 'machines []' started authorized";
+    let installer = format!("printf '@rialto %s\\n' {responses}; exec cat >/dev/null");
+    laptop.set_host("m1", &format!("case $1 in 'sh -c '*) {installer} ;; esac; {relay}"));
+
+    laptop.expect("machine add root@m1 --new-cluster staging", 4, &["belongs to the cluster of context prod"]);
+    assert!(!laptop.run("context ls").1.contains("staging"));
+}

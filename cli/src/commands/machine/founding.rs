@@ -113,6 +113,14 @@ pub async fn found(name: &str, remotes: &mut [Remote], add: &AddMachine) -> Resu
             let failure = Failure::new(Exit::Refused, format!("context {name} already exists"));
             return Err(failure.hint("repeat the command with another name in --new-cluster"));
         }
+        // The user would take that cluster for a new one, and the other machines would join it.
+        let has_cluster = |other: &str| all.ssh(other).is_some_and(|other| other.cluster == context.cluster);
+        if let Some(other) = all.contexts.keys().find(|other| *other != name && has_cluster(other.as_str())) {
+            let message = format!("{destination} belongs to the cluster of context {other}; no cluster was created");
+            let hint = format!("leave that machine out, or add the others to its cluster with --context {other}");
+            return Err(Failure::new(Exit::Refused, message).hint(hint));
+        }
+
         all.insert_ssh(name, context);
         all.current = Some(name.into());
         Ok(())
