@@ -221,3 +221,15 @@ fn a_new_cluster_is_not_another_name_for_a_known_one() {
     laptop.expect("machine add root@m1 --new-cluster staging", 4, &["belongs to the cluster of context prod"]);
     assert!(!laptop.run("context ls").1.contains("staging"));
 }
+
+#[test]
+fn machine_add_at_a_removed_machine_changes_no_other() {
+    let laptop = Laptop::new();
+    let peer = Peer::start(laptop.0.path(), |request, response| match request.is("GET", "/v1/healthz") {
+        true => response.refuse(503, "busy", "machine m1 was removed from the cluster"),
+        false => response.json(json!({ "checks": [] })),
+    });
+
+    laptop.expect(&format!("machine add root@new --socket {}", peer.socket.display()), 1, &["m1 was removed"]);
+    assert_eq!(laptop.take_logins(), "");
+}

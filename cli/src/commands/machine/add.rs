@@ -54,6 +54,8 @@ pub async fn add(
         }
     };
     let client = namespace::select(client, namespace)?;
+    // A removed machine fails this health check. It lists members from an old view, and can invite nobody.
+    client.disk_fault().await?;
     // This needs the same role as an invitation, so a caller without it fails before a machine is changed.
     client.doctor().await?;
     if remotes.is_empty() {
