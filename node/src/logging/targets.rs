@@ -4,7 +4,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 /// Each module and its released target. A module comes before the crate that contains it.
-const TARGETS: [(&str, &str); 36] = [
+const TARGETS: [(&str, &str); 37] = [
     ("rialto_node_api::backup", "rialto_node::backup"),
     ("rialto_node_api::certificates", "rialto_node::certificates"),
     ("rialto_node_api", "rialto_node::api"),
@@ -30,6 +30,7 @@ const TARGETS: [(&str, &str); 36] = [
     ("rialto_node_outbound", "rialto_node::outbound"),
     ("rialto_node_notify", "rialto_node::notify"),
     ("rialto_node_audit", "rialto_node::audit"),
+    ("rialto_node_samples", "rialto_node::samples"),
     ("rialto_node_logs", "rialto_node::logs"),
     ("rialto_node_otlp", "rialto_node::otlp"),
     ("rialto_node_oidc", "rialto_node::oidc"),
