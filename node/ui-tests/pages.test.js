@@ -158,6 +158,21 @@ test("a deployer cancels a run and retries it", async (t) => {
   assert.match(await cli("ps", "chore"), /running/);
 });
 
+test("a user's app stays in the lists although its name is like that of a build", async (t) => {
+  const name = "build-202701090230";
+  await deploy(`name: ${name}\nservices: {nap: {image: host, command: sleep 600, stop_grace_period: 0s}}`, [
+    "--namespace",
+    NAMESPACE,
+  ]);
+  t.after(() => cli("rm", "--yes", name));
+
+  const { page } = await open(t, { role: "viewer", namespace: NAMESPACE });
+  await page.getByRole("region", { name: "Apps" }).getByRole("link", { name, exact: true }).waitFor();
+  await goTo(page, "Tasks");
+  await page.getByRole("heading", { name: "Tasks", level: 1 }).waitFor();
+  await page.getByRole("link", { name: `${name}.nap.1` }).waitFor();
+});
+
 /** For each route, the views to open and a text that each shows once it has its data. Tabs are found by themselves. */
 const VIEWS = {
   "/": { "/": "helpdesk.pages.test" },

@@ -12,7 +12,7 @@ import { empty } from "../core/states.js";
 import { table } from "../core/table.js";
 import { action, badge, card, link, pageHeader, time } from "../core/widgets.js";
 import { appBackupState, backupState, volumesOf } from "../workloads/backups.js";
-import { isDeployed, isSystemName } from "../workloads/system.js";
+import { isDeployed, systemNamesAmong } from "../workloads/system.js";
 import { detail } from "../workloads/tasks.js";
 
 /** @typedef {{app: string, volumes: Api.VolumeDetails[]}} Row */
@@ -86,6 +86,7 @@ export function backups({ root, signal }) {
   const load = () =>
     Promise.all([api.get("/v1/apps", { query: { cached: true }, signal }), api.get("/v1/volumes", { signal })]);
   const render = (/** @type {[Api.Apps, Api.Volumes]} */ [{ apps }, { volumes: all }]) => {
+    const isSystemName = systemNamesAmong(apps);
     const volumes = all.filter(({ name, state }) => state !== "given up" && !isSystemName(name.split("/")[0] ?? ""));
     const rows = apps.filter(isDeployed).map(({ app }) => ({ app, volumes: volumesOf(app, volumes) }));
     const withData = rows.filter((row) => row.volumes.length).sort((a, b) => byName(a.app, b.app));

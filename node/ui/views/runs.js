@@ -10,8 +10,10 @@ import { can, session } from "../core/session.js";
 import { empty, notice } from "../core/states.js";
 import { table } from "../core/table.js";
 import { action, badge, card, link, pageHeader, time } from "../core/widgets.js";
-import { isSystemName, systemSwitch } from "../workloads/system.js";
+import { loadSystemNames, systemSwitch } from "../workloads/system.js";
 import { detail, missing, plainReason } from "../workloads/tasks.js";
+
+/** @typedef {Api.RunHistoryRow & {isSystem: boolean}} Row */
 
 /** Each request searches all machines. */
 const EVERY_MS = 5000;
@@ -84,10 +86,10 @@ async function retry(row) {
   });
 }
 
-/** @param {Api.RunHistoryRow} row */
+/** @param {Row} row */
 function actions(row) {
   const { app, service } = partsOf(row);
-  const mayChange = can("deployer") && !isSystemName(row.run);
+  const mayChange = can("deployer") && !row.isSystem;
   return [
     h("a", { class: "button small", href: href(path`/apps/${app}/logs`, { service }) }, "Logs"),
     mayChange && isOpen(row) && action("Cancel", () => cancel(row), { small: true, kind: "danger" }),
@@ -95,7 +97,7 @@ function actions(row) {
   ];
 }
 
-/** @param {string} title @param {"waited_ms" | "duration_ms"} field @returns {import("../core/table.js").Column<Api.RunHistoryRow>} */
+/** @param {string} title @param {"waited_ms" | "duration_ms"} field @returns {import("../core/table.js").Column<Row>} */
 function span(title, field) {
   const cell = (/** @type {Api.RunHistoryRow} */ { [field]: ms }) => (ms === null ? "–" : duration(ms));
   return { title, class: "number", sort: (row) => row[field] ?? -1, cell };
@@ -103,7 +105,7 @@ function span(title, field) {
 
 function runTable() {
   return table({
-    key: (/** @type {Api.RunHistoryRow} */ row) => `${row.run} ${row.serial}`,
+    key: (/** @type {Row} */ row) => `${row.run} ${row.serial}`,
     search: (row) => [row.run, row.state, row.user, row.reason].join(" "),
     empty: empty("No runs", "Jobs, schedules and `rialto run` appear here."),
     columns: [
@@ -153,10 +155,15 @@ export function runs({ root, query, signal }) {
     h("a", { class: "button", href: href("/runs", { before: cursor, system: withSystem ? 1 : null }) }, label);
   const list = runTable();
 
-  /** @type {() => Promise<Api.RunHistory>} */
-  const load = () => api.get("/v1/history/runs", { query: { before }, signal });
-  const render = (/** @type {Api.RunHistory} */ { runs: all, next, gaps }) => {
-    const own = all.filter((row) => !isSystemName(row.run));
+  const load = async () => {
+    /** @type {Api.RunHistory} */
+    const found = await api.get("/v1/history/runs", { query: { before }, signal });
+    const names = found.runs.map((row) => row.run);
+    const isSystemName = await loadSystemNames(names, signal);
+    return { ...found, runs: found.runs.map((row) => ({ ...row, isSystem: isSystemName(row.run) })) };
+  };
+  const render = (/** @type {Awaited<ReturnType<typeof load>>} */ { runs: all, next, gaps }) => {
+    const own = all.filter((row) => !row.isSystem);
     const causes = gaps.map(({ machine, reason }) => h("li", null, `${machine}: ${sentence(reason)}`));
     return [
       pageHeader("Runs", {

@@ -7,7 +7,7 @@ import { setQuery } from "../core/router.js";
 import { session } from "../core/session.js";
 import { empty, notice } from "../core/states.js";
 import { card, pageHeader, segmented } from "../core/widgets.js";
-import { isSystemName, systemSwitch } from "../workloads/system.js";
+import { loadSystemNames, systemSwitch } from "../workloads/system.js";
 import { current, isLive, stateOf, taskTable } from "../workloads/tasks.js";
 
 const DEFAULT = "current";
@@ -35,11 +35,15 @@ export function tasks({ root, query, signal }) {
   const list = taskTable(empty("No tasks to show", "Select another state or namespace, or deploy an app."));
 
   const nextQuery = listingQueries();
-  /** @type {() => Promise<Api.CountedTasks>} */
-  const load = () => api.get("/v1/tasks", { query: nextQuery(), signal });
-  const view = live(root, signal, load, ({ tasks: attempts, remarks, spare, system }) => {
+  const load = async () => {
+    /** @type {Api.CountedTasks} */
+    const counted = await api.get("/v1/tasks", { query: nextQuery(), signal });
+    const marked = new Set(counted.system);
+    const unmarked = counted.tasks.map(({ task }) => task).filter((task) => !marked.has(task));
+    return { ...counted, marked, isSystemName: await loadSystemNames(unmarked, signal) };
+  };
+  const view = live(root, signal, load, ({ tasks: attempts, remarks, spare, marked, isSystemName }) => {
     const all = current(attempts);
-    const marked = new Set(system);
     const own = all.filter(({ task }) => !marked.has(task) && !isSystemName(task));
     const rows = withSystem ? all : own;
 
