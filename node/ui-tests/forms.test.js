@@ -22,8 +22,9 @@ services:
     deploy: {update_config: {failure_action: rollback, monitor: 2s}}
     volumes: ["./desk.conf:/srv/desk.conf:ro"]
     ulimits: {core: -1}
-  idle: {<<: *program, volumes: ["notes:/srv"]}
-volumes: {notes: {}}`;
+  idle: {<<: *program, volumes: ["notes:/srv"], x-rialto: {secret_env: {API_KEY: key}}}
+volumes: {notes: {}}
+secrets: {key: {file: desk.key}}`;
 
 const cli = (/** @type {string[]} */ ...args) => rialto(["--namespace", NAMESPACE, ...args]);
 
@@ -66,6 +67,7 @@ test("a form changes only its variable, once, and not over another user's change
   const rights = ["--allow", "image=host", "--allow", `bind=${TARGET}/${NAMESPACE}/*`, "--domain", "example.com"];
   await until(() => rialto(["namespace", "create", NAMESPACE, ...rights]).then(() => true));
   writeFileSync(`${lab.directory}/desk.conf`, "shipped\n");
+  writeFileSync(`${lab.directory}/desk.key`, "sesame");
   await deploy(APP, ["--namespace", NAMESPACE]);
   await cli("stop", "desk.idle");
   const { page, token } = await openOnPhone(t);
@@ -97,6 +99,16 @@ test("a form changes only its variable, once, and not over another user's change
   assert.equal(deploys, 1);
   await cli("scale", "desk.web=1");
   await cli("start", "desk");
+});
+
+test("a form refuses a variable that one of its services takes from a secret", async (t) => {
+  const { page } = await openOnPhone(t);
+  const { dialog, fill, review } = await form(page, "Change a variable");
+  await fill("Name", "API_KEY");
+  await fill("Value", "plain");
+  for (const service of ["web", "idle"]) await dialog.getByLabel(service).check();
+  await review();
+  await dialog.getByText("API_KEY comes from a secret in idle").waitFor();
 });
 
 test("a form reports a rollback as a failure", async (t) => {
@@ -163,7 +175,9 @@ test("the form for backups takes the first one, and replaces no secret", async (
   await rialto(["--namespace", NAMESPACE, "secret", "create", "desk/rialto-backup", "-"], {
     input: "RESTIC_PASSWORD=theirs",
   });
-  const theirs = (await get(token, "/secrets")).secrets;
+  const backupSecrets = async () =>
+    (await get(token, "/secrets")).secrets.filter((/** @type {{name: string}} */ { name }) => name !== "desk/key");
+  const theirs = await backupSecrets();
   await dialog.getByLabel("I have stored the password").check();
   await apply.click();
   await dialog.getByText("secret desk/rialto-backup exists, and keeps its value").waitFor();
@@ -178,7 +192,7 @@ test("the form for backups takes the first one, and replaces no secret", async (
   await review();
   await apply.click();
   await done();
-  const { secrets } = await get(token, "/secrets");
+  const secrets = await backupSecrets();
   assert.deepEqual([secrets.length, secrets[0].set_at], [1, theirs[0].set_at]);
   assert.ok((await get(token, "/volumes")).volumes[0].backup.succeeded_at);
 });

@@ -27,7 +27,6 @@ import { failure, follow, resultOf } from "./result.js";
  * @property {import("./override.js").Mapping} override
  * @property {string} done The message of its success.
  * @property {Array<{path: string, text: string}>} [files] The files of the new secrets.
- * @property {string} [unchanged] Why it may have no effect.
  * @property {Child} [notes] What the user should know before applying it.
  * @property {string} [consent] What the user must confirm before applying it.
  * @property {(report: import("./result.js").Report) => Promise<void>} [verify] Waits for what follows the rollout.
@@ -179,9 +178,9 @@ export function changeDialog(target, form) {
 
   /** @param {Planned} planned */
   function showPlan(planned) {
-    const { notes, consent, unchanged } = planned.change;
+    const { notes, consent } = planned.change;
     if (!hasChanges(planned.plan)) {
-      return discardPlan(notice("info", `This would change nothing in ${target.app}.`, unchanged));
+      return discardPlan(notice("info", `This would change nothing in ${target.app}.`));
     }
 
     const onclick = (/** @type {MouseEvent} */ event) => {

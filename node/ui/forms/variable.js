@@ -5,6 +5,7 @@ import { h } from "../core/dom.js";
 import { changeDialog, targetOf } from "./change.js";
 import { checkboxes, serviceOf, showFields, textArea, textInput } from "./controls.js";
 import { RESET, forServices } from "./override.js";
+import { failure } from "./result.js";
 
 /** @param {Api.App} deployed */
 export function variableForm({ app, spec }) {
@@ -42,11 +43,19 @@ export function variableForm({ app, spec }) {
     change: (current) => {
       const key = name.value.trim();
       const chosen = services.selected();
-      for (const service of chosen) serviceOf(current, service);
+      // The secret wins over the variable, so the change would hold only in the other services.
+      const fromSecret = (/** @type {string} */ service) =>
+        Object.hasOwn(serviceOf(current, service).container?.network?.task?.secret_env ?? {}, key);
+      const bound = chosen.filter(fromSecret);
+      if (bound.length) {
+        throw failure(
+          `${key} comes from a secret in ${bound.join(", ")}`,
+          "Change that secret, or its use with Update.",
+        );
+      }
 
       return {
         override: forServices(chosen, { environment: { [key]: remove.checked ? RESET : value.value } }),
-        unchanged: "A variable that comes from a secret changes only with that secret.",
         done: `${remove.checked ? "Removed" : "Set"} ${key} in ${chosen.map((one) => `${app}.${one}`).join(", ")}.`,
       };
     },
