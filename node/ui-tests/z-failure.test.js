@@ -39,8 +39,16 @@ test("what if moves the tasks in the picture and changes nothing", async (t) => 
 });
 
 test("the cluster page shows a machine die and its tasks move", async (t) => {
+  // The next test keeps this token, which m1 must know before m3 dies.
   await tokenFor("viewer", "default", "m3");
-  const { page, token } = await open(t);
+  const headers = { authorization: `Bearer ${await tokenFor("cluster")}` };
+  await until(async () => {
+    /** @type {Api.Tokens} */
+    const { tokens } = await (await fetch(`${lab.machines.m1.url}/v1/tokens`, { headers })).json();
+    return tokens.some((row) => row.issuer === "m3");
+  });
+
+  const { page } = await open(t);
   const task = await page.locator("[data-machine=m3] [data-task^='moving.web']").first().getAttribute("data-task");
   await fault("power-off", "m3");
   await page.getByText("m1 cannot see m3.").waitFor();
@@ -49,9 +57,7 @@ test("the cluster page shows a machine die and its tasks move", async (t) => {
   await page.getByText("See why in").waitFor();
 
   const history = await until(async () => {
-    const response = await fetch(`${lab.machines.m1.url}/v1/usage/history`, {
-      headers: { authorization: `Bearer ${token}` },
-    });
+    const response = await fetch(`${lab.machines.m1.url}/v1/usage/history`, { headers });
     return response.ok && response.json();
   });
   assert.deepEqual(history.unanswered, ["m3"]);
@@ -67,7 +73,7 @@ test("a dead machine is removed, and its tokens are kept", async (t) => {
   await form.getByLabel("Keep the tokens that it signed").check();
   await form.getByText(/invalidates the tokens/).waitFor({ state: "detached" });
   await form.getByRole("button", { name: "Remove" }).click();
-  await page.getByText("Removed the machine m3").waitFor();
+  await page.getByText(/Removed the machine m3, and kept [1-9]/).waitFor();
 
   const machines = JSON.parse(await rialto(["-o", "json", "machine", "ls"]));
   assert.ok(machines.every((/** @type {Api.MachineRow} */ row) => row.name !== "m3" || row.state === "left"));

@@ -3,7 +3,7 @@
 import { api, path } from "../core/api.js";
 import { field, formDialog } from "../core/dialog.js";
 import { h, update } from "../core/dom.js";
-import { byName, listed } from "../core/format.js";
+import { byName, count, listed } from "../core/format.js";
 import { errorNotice, notice, prose } from "../core/states.js";
 import { failure } from "./result.js";
 
@@ -31,8 +31,8 @@ function quorumNotice(name, group) {
 /** @param {string} id @param {boolean} keepsTokens @returns {Promise<Api.Dependents>} */
 async function effectsOf(id, keepsTokens) {
   const query = { kind: "machine", name: id, keep_tokens: keepsTokens || null };
-  const { dependents, warnings } = await api.get("/v1/dependents", { query });
-  return { dependents, warnings };
+  const { dependents, warnings, keepable_tokens } = await api.get("/v1/dependents", { query });
+  return { dependents, warnings, keepable_tokens };
 }
 
 /** @param {Api.Dependents} effects */
@@ -60,11 +60,17 @@ export async function removeMachine({ id, name }) {
     const isSeen = JSON.stringify(present) === JSON.stringify(shown);
     shown = present;
     update(effects, effectNotices(shown));
+    offer.hidden = !keepsTokens && !shown.keepable_tokens;
     return isSeen;
   };
   const onchange = () =>
     review(keepTokens.checked).catch((error) => update(effects, effectNotices(shown), errorNotice(error)));
   const keepTokens = h("input", { type: "checkbox", onchange });
+
+  // The peer states a number only if there are tokens, and the cluster can keep them.
+  const help = "Otherwise they end, perhaps also yours. Do not keep them if the machine was stolen.";
+  const offer = h("div", null, field("Keep the tokens that it signed", keepTokens, help));
+  offer.hidden = !shown.keepable_tokens;
 
   return formDialog({
     title: `Remove the machine ${name}?`,
@@ -72,11 +78,7 @@ export async function removeMachine({ id, name }) {
       h("p", null, "The removal is permanent. If the machine can come back, start it instead."),
       effects,
       quorumNotice(name, group),
-      field(
-        "Keep the tokens that it signed",
-        keepTokens,
-        "Otherwise they end, perhaps also yours. Do not keep them if the machine was stolen.",
-      ),
+      offer,
     ],
     confirm: "Remove",
     danger: true,
@@ -85,8 +87,10 @@ export async function removeMachine({ id, name }) {
       if (!(await review(keepsTokens))) throw failure("The effects of the removal have changed", "Review them again.");
 
       // Without `force`, the peer refuses the removal of a machine that has come back.
-      await api.delete(path`/v1/machines/${id}`, { query: { keep_tokens: keepsTokens || null } });
-      return `Removed the machine ${name}`;
+      const query = { keep_tokens: keepsTokens || null };
+      /** @type {{kept_tokens?: Api.TokenRow[]}} */
+      const { kept_tokens: kept } = await api.delete(path`/v1/machines/${id}`, { query });
+      return `Removed the machine ${name}${kept ? `, and kept ${count(kept.length, "token")}` : ""}`;
     },
   });
 }
