@@ -9,8 +9,9 @@ const DRAWN_NAME = /^(build|backup|drill|git|pool)-[0-9a-f]{12}(\.|$)/;
 /** Whether an app is a build, a backup, a drill, a Git fetch or a pool's call. @param {Api.App} app */
 function hasSystemMark({ spec }) {
   return Object.values(spec.services ?? {}).some((service) => {
-    const { build, backup, provider, drill } = service.container?.network?.task ?? {};
-    return Boolean(build || backup || provider || drill);
+    const task = service.container?.network?.task ?? {};
+    // The peer sends the mark of a drill, but the API's schema leaves it out.
+    return Boolean(task.build || task.backup || task.provider) || "drill" in task;
   });
 }
 
