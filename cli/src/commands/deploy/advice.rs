@@ -43,9 +43,11 @@ impl WarningsDigest {
         ChangeId(id)
     }
 
-    fn is_in(self, revision: &str) -> bool {
-        origin::fingerprint_of(revision).is_some()
-            && ChangeId::from_hex(revision).is_some_and(|id| self.stamp(id) == id)
+    /// Only the newest deploy of a CLI counts. Among a thousand revisions, one would often match by chance.
+    fn is_in_newest<'a>(self, revisions: impl Iterator<Item = &'a str>) -> bool {
+        // An ID starts with its time.
+        let newest = revisions.filter(|revision| origin::fingerprint_of(revision).is_some()).max();
+        newest.and_then(ChangeId::from_hex).is_some_and(|id| self.stamp(id) == id)
     }
 }
 
@@ -54,7 +56,7 @@ fn is_about_this_run(warning: &Problem) -> bool {
     warning.message.starts_with("the variable ")
 }
 
-/// Prints the parser's warnings, unless an earlier deploy of the app has had the same ones.
+/// Prints the parser's warnings, unless the previous deploy of the app has had the same ones.
 pub async fn warn_once(client: &Client, app: &str, is_deployed: bool, warnings: &[Problem]) -> WarningsDigest {
     let digest = WarningsDigest::of(warnings);
     let mut shown = warnings.to_vec();
@@ -63,7 +65,7 @@ pub async fn warn_once(client: &Client, app: &str, is_deployed: bool, warnings: 
     if is_deployed
         && !warnings.is_empty()
         && let Ok(history) = client.history(app, false).await
-        && history.data.revisions.iter().any(|row| digest.is_in(&row.revision))
+        && digest.is_in_newest(history.data.revisions.iter().map(|row| row.revision.as_str()))
     {
         shown.retain(is_about_this_run);
     }
@@ -153,6 +155,21 @@ mod tests {
     use rialto_protocol::model::ServiceSpec;
 
     use super::*;
+
+    #[test]
+    fn only_the_newest_deploy_silences_warnings() {
+        let [old, new] = [1, 2].map(|byte| WarningsDigest([VARIANT, byte]));
+        let deploy = |digest: WarningsDigest, time: u8| {
+            let ChangeId(mut id) = origin::Origin::default().new_change();
+            id[0] = time;
+            digest.stamp(ChangeId(id)).hex()
+        };
+        let other_change = ChangeId([3; 16]).hex();
+        let revisions = [deploy(old, 1), deploy(new, 2), other_change];
+
+        assert!(new.is_in_newest(revisions.iter().map(String::as_str)));
+        assert!(!old.is_in_newest(revisions.iter().map(String::as_str)));
+    }
 
     #[test]
     fn the_note_on_the_volume_of_an_image_is_recognized() {
