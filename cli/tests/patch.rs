@@ -212,6 +212,16 @@ fn a_patch_of_mirrors_is_missed_too_but_an_own_edit_only_warns() {
 }
 
 #[test]
+fn an_edit_of_the_patch_only_warns() {
+    for line in ["deploy -d", "deploy -d --yes -f compose.yaml -f compose.rialto.yaml"] {
+        let project = Project::protected();
+        project.write(PATCH, "volumes: {data: {x-rialto: {copies: 2}}}");
+        let said = project.ok(line);
+        assert!(said.contains("REMOVES protection") && said.contains("the backups of shop/data"), "{line}: {said}");
+    }
+}
+
+#[test]
 fn a_redirected_patch_repeats_the_deployed_one() {
     let project = Project::protected();
     let protected = project.deployed();

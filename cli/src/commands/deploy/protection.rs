@@ -27,7 +27,9 @@ impl Removal {
 
         let lines: String = loss.phrases().iter().map(|phrase| format!("\n  - {}", one_line(phrase))).collect();
         // An earlier release left no mark in a patch that has only mirrors.
-        let lacks_patch = loss.lacks_patch || matches!(loaded.patch, PatchFile::Skipped | PatchFile::Empty);
+        let is_left_out = matches!(loaded.patch, PatchFile::Skipped | PatchFile::Empty);
+        // A patch that was read is not forgotten, whatever the user has taken out of it.
+        let lacks_patch = is_left_out || (loss.lacks_patch && !loaded.patch.is_read());
         (!lines.is_empty()).then_some(Self { lines, lacks_patch })
     }
 
