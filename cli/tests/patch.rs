@@ -232,6 +232,21 @@ fn a_redirected_patch_repeats_the_deployed_one() {
 }
 
 #[test]
+fn a_restored_patch_keeps_the_schedule_of_the_backups() {
+    let project = Project::protected();
+    let secret = "        secret: rialto-backup\n";
+    project.write(PATCH, &project.read(PATCH).replace(secret, &format!("{secret}        schedule: '7 * * * *'\n")));
+    project.ok("deploy -d");
+    let hourly = project.deployed();
+    assert!(hourly.to_string().contains("7 * * * *"), "{hourly}");
+
+    project.remove(PATCH);
+    project.ok("check --patch --write");
+    project.ok("deploy -d");
+    assert_eq!(project.deployed(), hourly);
+}
+
+#[test]
 fn a_new_checkout_gets_no_new_password_and_deploys_with_the_stored_one() {
     let project = Project::protected();
     let protected = project.deployed();

@@ -238,6 +238,9 @@ impl Writer<'_> {
         let rules: Vec<String> =
             keep.as_object().into_iter().flatten().map(|(age, count)| format!("{age}: {count}")).collect();
         let mut lines = vec!["backup:".into(), format!("  to: {}", quoted(to)), format!("  secret: {SECRET}")];
+        // The dashboard's form sets a schedule with the patch's secret.
+        let schedule = volume.options.backup.as_ref().map_or("", |policy| policy.schedule.as_str());
+        lines.extend((!schedule.is_empty()).then(|| format!("  schedule: {}", quoted(schedule))));
         lines.extend((!rules.is_empty()).then(|| format!("  keep: {{{}}}", rules.join(", "))));
         lines
     }
