@@ -26,8 +26,9 @@ function set(existing) {
     confirm: "Save",
     submit: async () => {
       const body = { value: toBase64(new TextEncoder().encode(value.value)) };
-      await api.put(path`/v1/secrets/${name.value.trim()}`, body);
-      return `Set the secret ${name.value.trim()}`;
+      /** @type {{remarks?: string[]}} */
+      const { remarks = [] } = await api.put(path`/v1/secrets/${name.value.trim()}`, body);
+      return [`Set the secret ${name.value.trim()}`, ...remarks].join(". ");
     },
   });
 }
