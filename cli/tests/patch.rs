@@ -279,6 +279,18 @@ fn the_users_entries_survive_a_new_patch() {
 }
 
 #[test]
+fn the_settings_of_an_inactive_profile_are_not_dropped_unnoticed() {
+    let admin = "  admin: {image: host, command: x, profiles: [tools]}\nvolumes:";
+    let project = Project::of(&PLAIN.replace("\nvolumes:", &format!("\n{admin}")));
+    let earlier = "services: {admin: {mem_reservation: 64m}}";
+    project.write(PATCH, earlier);
+
+    let said = project.ok("check --patch --write");
+    assert!(said.contains("does not repeat admin."), "{said}");
+    assert_eq!(project.read("compose.rialto.yaml.old"), earlier);
+}
+
+#[test]
 fn a_request_that_cannot_be_met_writes_nothing() {
     let project = Project::of(PLAIN);
     for (flags, code) in [

@@ -21,7 +21,7 @@ use rialto_protocol::model::AppSpec;
 use serde_json::json;
 
 use super::secret_file::{self, SecretFile};
-use crate::args::Check;
+use crate::args::{AppFiles, Check};
 use crate::commands::deploy::file::{self, LoadedApp, PatchFile};
 use crate::commands::deploy::passwords::lacking_ignore_files;
 use crate::commands::deploy::paths::LocalPaths;
@@ -36,7 +36,7 @@ pub async fn patch(client: &Client, out: Output, check: &Check) -> Result<Exit, 
         return Err(Failure::usage("--write puts the patch beside the Compose file, so that cannot be stdin"));
     }
 
-    let plain = load(check, "")?;
+    let plain = load(&check.files, "")?;
     origin::check(client, &plain).await?;
     let deployed = deployed_spec(client, &plain.app).await?;
     let in_file = read_if_present(&plain.dir.join(FILE))?.filter(|text| !text.trim().is_empty());
@@ -44,7 +44,7 @@ pub async fn patch(client: &Client, out: Output, check: &Check) -> Result<Exit, 
     if earlier.is_none() && plain.patch == PatchFile::Empty && !check.write {
         super::warn_of_emptied_patch();
     }
-    let before = load(check, earlier.as_deref().unwrap_or_default()).map_err(|failure| {
+    let before = load(&check.files, earlier.as_deref().unwrap_or_default()).map_err(|failure| {
         failure.hint(format!("correct {FILE}, or delete it to start from the settings of the deployed app"))
     })?;
 
@@ -61,7 +61,7 @@ pub async fn patch(client: &Client, out: Output, check: &Check) -> Result<Exit, 
     }
 
     let patch = findings::patch(&before.app, &before.spec, &rows, &options);
-    let after = load(check, &patch.yaml)?;
+    let after = load(&check.files, &patch.yaml)?;
     offline::check(&after)?;
     super::report_steps(&patch);
     require_routes(check, &after.spec)?;
@@ -91,8 +91,8 @@ pub async fn patch(client: &Client, out: Output, check: &Check) -> Result<Exit, 
 }
 
 /// Loads the project with this text as its patch.
-fn load(check: &Check, patch: &str) -> Result<LoadedApp, Failure> {
-    let mut loaded = file::read_with_patch(&check.files, Some(patch))?;
+fn load(files: &AppFiles, patch: &str) -> Result<LoadedApp, Failure> {
+    let mut loaded = file::read_with_patch(files, Some(patch))?;
     LocalPaths::offline(&mut loaded)?;
     Ok(loaded)
 }
@@ -126,8 +126,18 @@ fn require_routes(check: &Check, spec: &AppSpec) -> Result<(), Failure> {
 
 /// Saves the earlier patch if it has settings that no patch repeats, such as those that the user has added to it.
 fn keep_edits(check: &Check, before: &LoadedApp, text: &str) -> Result<(), Failure> {
-    let LoadedApp { app, spec, dir, .. } = before;
-    let repeated = load(check, &repeated(app, spec))?.spec;
+    let LoadedApp { app, dir, .. } = before;
+    let patch = repeated(app, &before.spec);
+
+    // The earlier patch may have settings for services whose profile is not active now. Those services may not load here,
+    // for example without their variables, and then only the active ones can be compared.
+    let all = AppFiles { profile: vec!["*".into()], ..check.files.clone() };
+    let with = |patch: &str| load(&all, patch).map(|loaded| loaded.spec);
+    let (spec, repeated) = match (with(text), with(&patch)) {
+        (Ok(spec), Ok(repeated)) => (spec, repeated),
+        _ => (before.spec.clone(), load(&check.files, &patch)?.spec),
+    };
+    let spec = &spec;
     let changes = WordedPlan::new(plan(app, Some(spec), &repeated), Some(spec), &repeated);
 
     let removed = spec.services.keys().filter(|name| !repeated.services.contains_key(*name));
