@@ -10,7 +10,7 @@ use rialto_node_base::background::{spawn, spawn_blocking};
 use rialto_node_base::sys::process::wall_ms;
 use rialto_node_driver::handle::Handle;
 use rialto_node_executor::Usage;
-use rialto_node_runner::{Failure, OrClosed, failed, joined};
+use rialto_node_runner::{Failure, OrClosed, failed, joined, succeeded};
 use rialto_node_samples::{Kill, KillCause, Reading, Samples, ServiceId};
 use rialto_protocol::base::ids::{AppId, ClaimId};
 use rialto_protocol::model::sample::TaskSample;
@@ -149,13 +149,14 @@ pub(crate) async fn record_requests(context: &Context, routes: BTreeMap<String, 
     Ok(())
 }
 
-/// Writes what was recorded before the minute that starts at `now`.
+/// Writes what was recorded before the minute that starts at `now`, and reports the result as that of the worker's round.
 pub(crate) async fn close_minute(context: &Context, now: u64) -> Result<(), Failure> {
     context.samples.record_kills(&context.handle).await.or_closed()?;
 
     let store = context.samples.store.clone();
-    if let Err(error) = joined(spawn_blocking(move || store.flush(now)).await)? {
-        failed(format!("cannot write the samples of services, so their charts get a gap: {error}"));
+    match joined(spawn_blocking(move || store.flush(now)).await)? {
+        Ok(()) => succeeded(),
+        Err(error) => failed(format!("cannot write the samples of services, so their charts get a gap: {error}")),
     }
     Ok(())
 }

@@ -155,8 +155,8 @@ async fn sample_every_minute(context: &Weak<Context>) -> Result<(), Failure> {
     let mut earlier = UsageSample::new(Vec::new());
     let mut cpu = CpuMeter::default();
     cpu.read();
+    succeeded();
     loop {
-        succeeded();
         tokio::time::sleep(Duration::from_millis(MINUTE_MS - wall_ms() % MINUTE_MS)).await;
         let Some(context) = context.upgrade() else { return Ok(()) };
         let current = UsageSample::new(context.host()?.task_usage().await);
