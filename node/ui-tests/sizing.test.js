@@ -50,11 +50,17 @@ test("a page that opens after a kill shows the memory before it, also on a phone
   const { page } = await open(t, { role: "viewer", path: "/apps/hungry/resources" });
   await page.setViewportSize({ width: 375, height: 700 });
   const memory = page.getByRole("figure", { name: "Memory of web" });
-  await memory.getByTitle(/web\.1 .* memory/).first().waitFor();
+  await memory
+    .getByTitle(/web\.1 .* memory/)
+    .first()
+    .waitFor();
   await memory.getByTitle(/Release by/).waitFor();
   assert.match(await memory.innerText(), /Used\s*[\d.]+ [KM]iB\s*Limit\s*32 MiB/);
 
-  await page.getByRole("button", { name: /web\.1 .* memory/ }).first().click();
+  await page
+    .getByRole("button", { name: /web\.1 .* memory/ })
+    .first()
+    .click();
   await page.getByText("The hour around").waitFor();
   assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth));
   await rialto(["rm", "--yes", "hungry"]);

@@ -31,8 +31,19 @@ export function machineCharts(machine, signal) {
       const tasks = can("cluster") ? "Used by tasks" : "Used by your tasks";
       /** @type {Series[]} */
       const series = [
-        { name: "Capacity", points: values(() => machine[resource]), color: "var(--muted)", style: "dashed", isCeiling: true },
-        { name: "Allocated", points: values((point) => point.allocated[resource]), color: seriesColor(0), isCeiling: true },
+        {
+          name: "Capacity",
+          points: values(() => machine[resource]),
+          color: "var(--muted)",
+          style: "dashed",
+          isCeiling: true,
+        },
+        {
+          name: "Allocated",
+          points: values((point) => point.allocated[resource]),
+          color: seriesColor(0),
+          isCeiling: true,
+        },
         { name: tasks, points: values((point) => point.used[resource]), color: seriesColor(1) },
       ];
       if (points.some((point) => point.host)) {

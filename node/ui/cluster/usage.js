@@ -58,10 +58,20 @@ export function usageCharts(signal) {
       { name: "Used", points: values("used"), color: seriesColor(1) },
     ];
     const missing = unanswered.length > 0 && h("small", null, `The use lacks the tasks of ${listed(unanswered, 4)}.`);
-    return card({ title, actions: h("small", null, "Last hour") }, chart({ label: title, series, format, max }), missing);
+    return card(
+      { title, actions: h("small", null, "Last hour") },
+      chart({ label: title, series, format, max }),
+      missing,
+    );
   };
-  live(root, signal, load, () => [draw("CPU", "cpu_millis", cores, 100), draw("Memory", "memory_bytes", bytes, 2 ** 20)], {
-    everyMs: EVERY_MS,
-  });
+  live(
+    root,
+    signal,
+    load,
+    () => [draw("CPU", "cpu_millis", cores, 100), draw("Memory", "memory_bytes", bytes, 2 ** 20)],
+    {
+      everyMs: EVERY_MS,
+    },
+  );
   return root;
 }

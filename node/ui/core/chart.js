@@ -66,7 +66,13 @@ export function chart({ label, series, format, from, to, max = 0, marks = [] }) 
       { style: { color: color(one) } },
       (one.style ?? "area") === "area" && svg("path", { class: "area", d: runs.map(area).join("") }),
       svg("path", { class: `line ${one.style ?? ""}`, d: runs.map(line).join("") }),
-      svg("path", { class: "line dots", d: runs.filter((run) => run.length === 1).map(line).join("") }),
+      svg("path", {
+        class: "line dots",
+        d: runs
+          .filter((run) => run.length === 1)
+          .map(line)
+          .join(""),
+      }),
     );
   });
   const markLine = (/** @type {Mark} */ { at, kind, text }) =>

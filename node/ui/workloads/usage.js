@@ -122,7 +122,9 @@ function liveCharts({ app, service, task }, signal, lacksSamples) {
       { label: "Network", series: [rate("In", "received_bytes"), rate("Out", "sent_bytes")], format: perSecond },
       { label: "Disk", series: [rate("Read", "read_bytes"), rate("Written", "written_bytes")], format: perSecond },
     ];
-    const cards = charts.map((options) => card({ title: options.label, actions: h("small", null, "Live") }, chart({ max: 1024, ...options })));
+    const cards = charts.map((options) =>
+      card({ title: options.label, actions: h("small", null, "Live") }, chart({ max: 1024, ...options })),
+    );
     return [notices, h("div", { class: task && lacksSamples() ? "usage-charts compact" : "usage-charts" }, cards)];
   };
 
