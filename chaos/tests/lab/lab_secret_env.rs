@@ -37,9 +37,11 @@ fn set_secret(lab: &Lab, name: &str, value: &[u8]) -> Output {
 
 /// Runs a command that prints the task's variables, and checks them.
 fn assert_variables(lab: &Lab, command: &str, key: &str) {
-    let script = r#"printf '%s|' "$KEY"; printf %s "$RAW" | od -An -tx1"#;
+    // The output of a run goes to its log, so the value must not appear in it as it is.
+    let script = r#"printf %s "$KEY" | od -An -tx1 -v -w64; printf %s "$RAW" | od -An -tx1"#;
+    let key: String = key.bytes().map(|byte| format!(" {byte:02x}")).collect();
     let words: Vec<&str> = command.split(' ').chain(["--", "sh", "-c", script]).collect();
-    assert_eq!(lab.machine(0).done(&words).unwrap().stdout, format!("{key}| ff 0a 3d\n"), "{command}");
+    assert_eq!(lab.machine(0).done(&words).unwrap().stdout, format!("{key}\n ff 0a 3d\n"), "{command}");
 }
 
 fn assert_hidden(lab: &Lab, file: &str) {
