@@ -117,7 +117,8 @@ async fn add_one(
     }
 
     let machine = timeout(add.timeout, wait_until_up(client, &destination, &id)).await.map_err(|_| {
-        Failure::new(Exit::TimedOut, format!("{destination} is admitted, but is not up after {}", crate::human::timeout(add.timeout)))
+        let timeout = crate::human::timeout(add.timeout);
+        Failure::new(Exit::TimedOut, format!("{destination} is admitted, but is not up after {timeout}"))
             .hint("see `journalctl -u rialtod` there, and check that the machines reach each other on TCP 7400")
     })??;
     // A member gets them too, because an earlier command may have been interrupted here.
