@@ -174,16 +174,13 @@ mod tests {
     use rialto_protocol::base::codec::encode;
     use rialto_protocol::base::ids::{AppId, ChangeId, ClaimId, ClusterId, InvitationId, TaskId};
     use rialto_protocol::ledger::document::EditorId;
-    use rialto_protocol::ledger::index::{Admission, Departure};
+    use rialto_protocol::ledger::index::Admission;
     use rialto_protocol::ledger::record::{Draft, Kind, Record, RecordKey, SCHEMA, Stored};
     use rialto_protocol::ledger::{ChangeValue, Document, Edit};
     use rialto_protocol::model::{AppSpec, Claim, ClaimState, Restart, ServiceSpec};
-    use tokio::sync::{mpsc, watch};
 
     use crate::config::Environment;
     use rialto_node_base::invitation::Secret;
-    use rialto_node_driver::handle::Call;
-    use rialto_node_driver::updates::Updates;
 
     fn config(data: &Path, join: Option<&Invitation>) -> Config {
         let mut args = vec!["rialtod".to_string(), "--data".into(), data.display().to_string()];
@@ -213,17 +210,6 @@ mod tests {
                 _ => panic!("the data directory belongs to a member"),
             }
         }
-    }
-
-    /// The founder's records: its own admission, another machine's admission, and that machine's removal.
-    fn written(founder: &Identity, other: PeerId, cluster: ClusterId, nonce: [u8; 16]) -> Vec<Arc<Stored>> {
-        let admission = |peer, nonce| encode(&Admission { peer, cluster, invitation: None, nonce, at: 0 });
-        let values = [
-            (Kind::ADMISSION, founder.peer().hex(), admission(founder.peer(), Some(nonce))),
-            (Kind::ADMISSION, other.hex(), admission(other, None)),
-            (Kind::DEPARTURE, other.hex(), encode(&Departure { peer: other, last: None })),
-        ];
-        sealed(founder, values)
     }
 
     fn sealed(owner: &Identity, values: [(Kind, String, Vec<u8>); 3]) -> Vec<Arc<Stored>> {
@@ -279,32 +265,5 @@ mod tests {
             assert_eq!(view.apps().len(), 1);
             assert_eq!(is_alone(&view), alone, "{single_run} {state:?}");
         }
-    }
-
-    #[tokio::test]
-    async fn removed_machine_warns_and_names_its_data_directory() {
-        let (founder, me, nonce) = (Identity::from_secret([1; 32]), Identity::from_secret([2; 32]), [3; 16]);
-        let membership = ClusterMembership {
-            cluster: ClusterId::of_founder(&founder.peer(), &nonce),
-            founding: None,
-            chain: Vec::new(),
-        };
-        let records = written(&founder, me.peer(), membership.cluster, nonce);
-        let restored = Restored { owners: vec![(founder.peer(), 3, 0)], records, local: Vec::new() };
-        let brain = brain_config(&config(Path::new("/d"), None), &me, &membership).unwrap();
-        let (brain, _) = Brain::new(brain, restored, clock::now());
-
-        let (calls, mut asked) = mpsc::channel(1);
-        let (_updates, changes) = watch::channel(Updates::default());
-        tokio::spawn(async move {
-            while let Some(Call::Watch(look)) = asked.recv().await {
-                look(&brain, clock::now());
-            }
-        });
-        let (cx, ..) = crate::peer::context::tests::context();
-        let cx = Context { me: me.peer(), data: "/srv/rialto".into(), handle: Handle::new(calls, changes), ..cx };
-        warn_on_removal(&cx).await.unwrap();
-        let text = cx.warnings.lock().unwrap().concat();
-        assert!(text.contains("was removed") && text.contains("move /srv/rialto away"), "{text}");
     }
 }

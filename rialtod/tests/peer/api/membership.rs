@@ -47,7 +47,10 @@ async fn a_removed_machine_refuses_every_change_and_says_why() {
     assert_ne!(server.send("POST", "/v1/foresee", "{}".into()).await.0, 503);
 
     let (_, status) = server.get("/v1/status").await;
-    let is_notice = |text: &serde_json::Value| text.as_str().unwrap().starts_with(WHY);
+    let is_notice = |text: &serde_json::Value| {
+        let text = text.as_str().unwrap();
+        text.starts_with(WHY) && text.contains("to rejoin, move / away")
+    };
     assert!(status["warnings"].as_array().unwrap().iter().any(is_notice), "{status}");
     let (_, doctor) = server.get("/v1/doctor").await;
     assert!(doctor["checks"][0]["result"] == "failed" && is_notice(&doctor["checks"][0]["text"]), "{doctor}");
