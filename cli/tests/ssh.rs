@@ -218,7 +218,7 @@ fn a_new_cluster_is_not_another_name_for_a_known_one() {
     let installer = format!("printf '@rialto %s\\n' {responses}; exec cat >/dev/null");
     laptop.set_host("m1", &format!("case $1 in 'sh -c '*) {installer} ;; esac; {relay}"));
 
-    laptop.expect("machine add root@m1 --new-cluster staging", 4, &["belongs to the cluster of context prod"]);
+    laptop.expect("machine add m1 --new-cluster staging", 4, &["belongs to the cluster of context prod"]);
     assert!(!laptop.run("context ls").1.contains("staging"));
 }
 

@@ -13,6 +13,11 @@ async fn peer() -> (TestApi, Peer) {
     (TestApi::of_peer(&peer), peer)
 }
 
+async fn peer_with_secrets() -> (TestApi, Peer) {
+    let peer = Peer::found(&TestMesh::current(), 4).await;
+    (TestApi::with_secrets(&peer), peer)
+}
+
 fn upload(files: &[(&str, &str)]) -> Value {
     json!({ "files": files.iter().map(|(path, text)| json!({ "path": path, "text": text })).collect::<Vec<_>>() })
 }
@@ -97,7 +102,7 @@ async fn variables_come_only_from_the_upload() {
 
 #[tokio::test]
 async fn an_upload_with_a_precondition_replaces_neither_a_later_change_nor_a_secret() {
-    let (api, _peer) = peer().await;
+    let (api, _peer) = peer_with_secrets().await;
     let with_secret = format!("{WEB}    secrets: [key]\nsecrets: {{key: {{file: key.txt}}}}\n");
     assert_eq!(deploy(&api, &upload(&[("compose.yaml", WEB)])).await.0, 200);
     let version = async || api.get("/v1/apps/shop/definition").await.1["version"].clone();
@@ -217,7 +222,7 @@ async fn a_plan_finds_what_its_deploy_refuses() {
 
 #[tokio::test]
 async fn the_patch_is_read_with_the_default_files_and_needs_no_password_file() {
-    let (api, _peer) = peer().await;
+    let (api, _peer) = peer_with_secrets().await;
     let patch = "services: {web: {user: '5', volumes: ['data:/data']}}
 volumes: {data: {x-rialto: {backup: {to: 's3:https://s3.test/a', secret: rialto-backup}}}}
 secrets: {rialto-backup: {file: backup.env}}";

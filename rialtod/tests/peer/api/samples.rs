@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use axum::Router;
+use axum::http::StatusCode;
+use axum::{Json, Router};
 use rialto_node_samples::{Reading, ServiceId};
 use rialto_protocol::base::ids::ChangeId;
 use rialto_test_support::poll_async;
@@ -91,7 +92,9 @@ async fn any_peer_merges_the_samples_of_all_machines_and_names_those_without_an_
     assert_eq!(of_task["services"][0]["points"][0]["used"]["memory_bytes"], 100);
 
     // An older peer does not have the route.
-    peers[0].mesh.add_router(peers[1].id, Router::new());
+    let unknown_route = json!({"code": "not_found", "message": "no such route", "where": "path"});
+    let older = Router::new().fallback(async move || (StatusCode::NOT_FOUND, Json(unknown_route)));
+    peers[0].mesh.add_router(peers[1].id, older);
     peers[0].mesh.lose(&peers[2].id);
     let (_, partial) = servers[0].get(&format!("{PATH}?service=web")).await;
     assert_eq!(partial["services"][0]["points"][0]["used"]["memory_bytes"], 100);
