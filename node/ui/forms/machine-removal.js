@@ -42,7 +42,8 @@ function effectNotices({ dependents, warnings = [] }) {
     users.length > 0
       ? notice("warn", "These depend on it:", listed(users, 20))
       : h("p", null, "No named volume or image is only on this machine."),
-    warnings.map((warning) => notice("warn", "Warning:", prose(warning))),
+    // The peer words its warning for the CLI. The dialog has a checkbox instead of the flag.
+    warnings.map((warning) => notice("warn", "Warning:", prose(warning.replace("with --keep-tokens", "below")))),
   ];
 }
 

@@ -86,9 +86,20 @@ export function stateOf(row) {
   }
 }
 
+/** @type {Record<string, string>} */
+const RESOURCES = {
+  cpu_millis: "CPU",
+  memory_bytes: "memory",
+  spare_cpu_millis: "spare CPU",
+  spare_memory_bytes: "spare memory",
+  disk_bytes: "disk",
+};
+
 /** Peers compare some reasons, so those keep a wording that is not meant for users. @param {string} text */
 export function plainReason(text) {
-  return text.replace("no longer wanted", "its service was stopped, scaled down or removed");
+  return text
+    .replace("no longer wanted", "its service was stopped, scaled down or removed")
+    .replace(/(?<=(?:too small|full|hard limit): )\w+_(?:millis|bytes)\b/g, (name) => RESOURCES[name] ?? name);
 }
 
 /** @param {Api.TaskRow} row */
