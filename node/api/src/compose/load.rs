@@ -1,6 +1,6 @@
 //! Turns an upload into an app, or into errors at the lines of its files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use rialto_protocol::compose::{
 };
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::container::Seccomp;
+use rialto_protocol::model::namespace::unqualify;
 use rialto_protocol::model::volume::{Content, SECRET_BYTES_MAX};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -98,12 +99,20 @@ pub async fn load(
 ) -> Result<(Option<LoadedApp>, Report), Problem> {
     let updated = upload.app.clone().filter(|_| upload.base.is_some());
     let (volumes, deployed) = api.read(|view| (view.volumes(), updated.and_then(|app| view.app_spec(&app)))).await?;
+    let stored_secrets = stored_secrets(api).await?;
     let load = move || {
         let mut report = Report::default();
-        let app = read(upload, &volumes, deployed, &mut report)?;
+        let app = read(upload, &volumes, &stored_secrets, deployed, &mut report)?;
         Ok((app, report))
     };
     on_parser_thread(slot, load).await
+}
+
+/// The names of the secrets that are set in the caller's namespace.
+async fn stored_secrets(api: &Shared) -> Result<BTreeSet<String>, Problem> {
+    let versions = api.read(|view| view.secret_versions()).await?;
+    let names = versions.iter().map(|(stored, _)| unqualify(stored));
+    Ok(names.filter(|(namespace, _)| *namespace == api.namespace()).map(|(_, name)| name.to_string()).collect())
 }
 
 /// Does work on a thread of its own, which keeps `slot` until it ends.
@@ -128,6 +137,7 @@ pub async fn on_parser_thread<T: Send + 'static>(
 fn read(
     mut upload: ComposeUpload,
     volumes: &[VolumeRow],
+    stored_secrets: &BTreeSet<String>,
     deployed: Option<Arc<AppSpec>>,
     report: &mut Report,
 ) -> Result<Option<LoadedApp>, Problem> {
@@ -175,13 +185,17 @@ fn read(
         // The definition itself replaces neither a shipped file of its name nor the project's directory.
         let is_new = |path: String| !path.is_empty() && path != first && files.exists(&path);
         keep_shipped(&mut spec, &update.deployed, &|source| join(&first, source).is_some_and(is_new));
-        if upload.only_new_secrets {
-            // No other declaration refers to a stored secret of the app without setting it.
-            secrets.retain(|_, source| !matches!(source, Content::File(path) if content(&files, "", path).is_err()));
-        }
         update.keep_secrets(&mut secrets);
     }
-    keep_stored_password(&files, &mut secrets);
+
+    // A repository has the patch, but not the file with the backups' password, and a form names secrets that it must not
+    // set. Only a secret that the cluster has can do without its file. Otherwise no backup could run.
+    let is_form = update.is_some() && upload.only_new_secrets;
+    secrets.retain(|name, source| {
+        let may_lack_file = is_form || *name == PatchOptions::secret();
+        let lacks_file = matches!(source, Content::File(path) if content(&files, "", path).is_err());
+        !(may_lack_file && lacks_file && stored_secrets.contains(&name.of(&app)))
+    });
     let secrets = read_secrets(&files, &app, secrets, report);
     let (paths, mut notes) = paths::resolve(&files, &first, &app, &mut spec, volumes, report);
     if sources.iter().any(|source| source.name == PatchOptions::FILE) {
@@ -318,14 +332,6 @@ fn embed_seccomp_profiles(files: &Files, first: &str, spec: &mut AppSpec, report
                 report.error(&format!("services.{name}.security_opt"), message, "upload the profile as a JSON file");
             }
         }
-    }
-}
-
-/// A repository has the patch, but not the file with the backups' password. The deploy then needs the stored secret.
-fn keep_stored_password(files: &Files, to_set: &mut ToSet) {
-    let secret = PatchOptions::secret();
-    if matches!(to_set.get(&secret), Some(Content::File(path)) if content(files, "", path).is_err()) {
-        to_set.remove(&secret);
     }
 }
 
