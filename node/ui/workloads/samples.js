@@ -32,7 +32,8 @@ const EVENTS_LISTED = 4;
 const CAUSES = {
   out_of_memory: "ran out of memory",
   process_out_of_memory: "lost a process for lack of memory",
-  crash: "crashed",
+  // Without an exit code, it has not crashed. It may have passed its deadline, or ended with its machine.
+  crash: "failed",
   failed_health_check: "failed its health check",
 };
 /** @type {Omit<Series, "points">} */
@@ -48,8 +49,9 @@ function marksOf({ releases }, { service, kills }) {
   });
   /** @type {(kill: Api.SampledKill) => Mark} */
   const killed = ({ at, slot, cause, exit_code }) => {
-    const code = cause === "crash" && typeof exit_code === "number" ? ` with exit code ${exit_code}` : "";
-    return { at, kind: "kill", text: `${service}.${slot} ${CAUSES[cause]}${code}` };
+    const hasCrashed = cause === "crash" && typeof exit_code === "number";
+    const what = hasCrashed ? `crashed with exit code ${exit_code}` : CAUSES[cause];
+    return { at, kind: "kill", text: `${service}.${slot} ${what}` };
   };
   return [...releases.map(released), ...kills.map(killed)].sort((a, b) => a.at - b.at);
 }

@@ -67,9 +67,15 @@ fn own_kills(view: View<'_>) -> Vec<(ClaimId, ServiceId, Kill)> {
             spec.is_some_and(|spec| spec.services.get(&task.service).is_some_and(|service| !service.may_end()))
         };
         let cause = cause_of(claim, must_keep_running)?;
-        Some((claim.id, service, Kill { at, slot: task.slot.clone(), cause, exit_code: claim.exit_code }))
+        Some((claim.id, service, Kill { at, slot: task.slot.clone(), cause, exit_code: own_exit_code(claim) }))
     };
     view.claims_to_meter().unwrap_or_default().iter().filter_map(kill_of).collect()
+}
+
+/// The exit code, unless the cluster has stopped the task for its deadline or its disk. The claim's code is then made up,
+/// and would show the task as crashed.
+fn own_exit_code(claim: &Claim) -> Option<i32> {
+    claim.exit_code.filter(|_| StopReason::of_claim(claim) != Some(StopReason::Overdue))
 }
 
 /// Why a task has ended. `None` if it never ran, has done its work, or was stopped on purpose.
@@ -199,6 +205,13 @@ mod tests {
         ] {
             assert_eq!(cause_of(&claim, || is_server), expected, "{claim:?}");
         }
+    }
+
+    #[test]
+    fn a_task_that_its_deadline_stopped_has_no_exit_code() {
+        let exited = Claim { state: ClaimState::Exited, exit_code: Some(124), ..Claim::default() };
+        let overdue = Claim { reason: Some(StopReason::Overdue.words().into()), ..exited.clone() };
+        assert_eq!([own_exit_code(&exited), own_exit_code(&overdue)], [Some(124), None]);
     }
 
     #[test]
