@@ -94,6 +94,17 @@ pub async fn of_context(name: &str, token: Option<String>) -> Result<Client, Fai
     Ok(client)
 }
 
+/// Moves a client with several peers past those that were removed from the cluster.
+///
+/// Such a machine answers reads from its old records, and refuses only the change that follows. A member would then apply
+/// a change that was checked against those records. The machine fails its health check with `busy`, which makes the client
+/// continue at its next peer. The command's own calls report any other failure.
+pub async fn skip_removed(client: &Client) {
+    if client.can_fail_over() {
+        let _ = client.disk_fault().await;
+    }
+}
+
 async fn named(api: &str, endpoint: &EndpointArgs, token: Option<String>) -> Result<Client, Failure> {
     let addresses: Vec<&str> = api.split(',').map(str::trim).filter(|address| !address.is_empty()).collect();
     if addresses.is_empty() {

@@ -197,6 +197,27 @@ fn a_forgotten_patch_stops_a_script() {
 }
 
 #[test]
+fn a_removed_machine_does_not_hide_a_forgotten_patch() {
+    let project = Project::protected();
+    let protected = project.deployed();
+    project.remove(PATCH);
+
+    // It was removed before the app's first deploy.
+    let (_dir, removed) = program::peer(|request, response| {
+        if request.method == "GET" && !request.is("GET", "/v1/healthz") {
+            Stored::default().answer(request, response);
+        } else {
+            response.refuse(503, "busy", "machine m1 was removed from the cluster, and accepts no changes");
+        }
+    });
+    let api = format!("--api {},{}", program::url_of(&removed), program::url_of(&project.peer.1));
+
+    assert!(project.ok(&format!("{api} plan")).contains("REMOVES protection"));
+    let (code, said) = project.run(&format!("{api} deploy -d"));
+    assert_eq!((code, project.deployed()), (4, protected), "{said}");
+}
+
+#[test]
 fn a_patch_of_mirrors_is_missed_too_but_an_own_edit_only_warns() {
     let project = Project::of(PLAIN);
     project.ok("check --patch --write");

@@ -36,7 +36,7 @@ use super::plan;
 use crate::args::Deploy;
 use crate::exit::Failure;
 use crate::output::{Output, one_line, report};
-use crate::prompt;
+use crate::{peer, prompt};
 use advice::Given;
 use build::Selection;
 use paths::LocalPaths;
@@ -45,6 +45,7 @@ use protection::Removal;
 pub async fn deploy(client: &Client, out: Output, deploy: Deploy, deadline: &Deadline) -> Result<(), Failure> {
     let mut loaded = deadline.excluding(|| selection::read(&deploy.files, &deploy.services))?;
     loaded.patch.report();
+    peer::skip_removed(client).await;
     let deployed = deployed_spec(client, &loaded.app).await?;
     let warnings = advice::warn_once(client, &loaded.app, deployed.is_some(), &loaded.warnings).await;
     origin::check(client, &loaded).await?;

@@ -19,11 +19,13 @@ use crate::exit::Failure;
 use crate::human;
 use crate::namespace::in_suggestions;
 use crate::output::{Output, one_line};
+use crate::peer;
 
 /// Compares the Compose files with the deployed app. It fails after the plan if a deploy would be refused.
 pub async fn plan(client: &Client, out: Output, plan: &args::Plan) -> Result<(), Failure> {
     let mut loaded = selection::read(&plan.files, &plan.services)?;
     loaded.patch.report();
+    peer::skip_removed(client).await;
     let other_project = origin::check(client, &loaded).await.err();
     older_peer::adapt(client, &mut loaded.spec).await?;
     let mut selected = Selection::of(client, &mut loaded, &plan.services).await?;

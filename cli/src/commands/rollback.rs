@@ -19,6 +19,7 @@ use crate::args::Rollback;
 use crate::exit::{Exit, Failure};
 use crate::name::Name;
 use crate::output::{Output, one_line, report};
+use crate::peer;
 
 pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Result<(), Failure> {
     let name = Name::of(&rollback.app);
@@ -29,6 +30,8 @@ pub async fn rollback(client: &Client, out: Output, rollback: Rollback) -> Resul
             "name the app {app}, or undo the latest rollout of one service with `rialto rollback {whole}`"
         )));
     }
+
+    peer::skip_removed(client).await;
     let revision = if name.service.is_none() { Some(choose(client, &rollback).await?) } else { None };
     let limit = rollback.waiting.limit();
     let before = if limit.is_some() { Before::read(client, name.app).await } else { Before::default() };

@@ -19,6 +19,7 @@ use crate::args::{self, Wait};
 use crate::exit::{Exit, Failure, needing_upgrade};
 use crate::name::Name;
 use crate::output::{Output, one_line, report};
+use crate::peer;
 
 /// The maximum duration of one long poll. Longer waits repeat the request.
 const POLL_MAX: Duration = Duration::from_secs(600);
@@ -34,6 +35,7 @@ const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
 const EXPLAINED_MAX: usize = 3;
 
 pub async fn wait(client: &Client, out: Output, wait: Wait, deadline: &Deadline) -> Result<Exit, Failure> {
+    peer::skip_removed(client).await;
     if let Some(id) = &wait.change {
         return for_change(client, out, wait.name.as_deref(), id, deadline).await.map(|()| Exit::Done);
     }

@@ -5,8 +5,11 @@
 #[path = "../../../client/tests/fake/mod.rs"]
 pub mod fake;
 
+use std::net::{Shutdown, TcpListener};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::{io, thread};
 
 use fake::{Peer, Request, Responder};
 use serde_json::{Value, json};
@@ -28,6 +31,24 @@ pub fn peer(handle: impl Fn(&Request, Responder) + Send + Sync + 'static) -> (te
     let dir = tempfile::tempdir().unwrap();
     let peer = Peer::start(dir.path(), handle);
     (dir, peer)
+}
+
+/// Returns a URL that leads to a peer. Only a client with remote peers remembers which one has failed.
+pub fn url_of(peer: &Peer) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (url, socket) = (format!("http://{}", listener.local_addr().unwrap()), peer.socket.clone());
+    thread::spawn(move || {
+        for mut outer in listener.incoming().map_while(Result::ok) {
+            let Ok(mut inner) = UnixStream::connect(&socket) else { return };
+            let (mut from, mut to) = (outer.try_clone().unwrap(), inner.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            thread::spawn(move || {
+                let _ = io::copy(&mut inner, &mut outer);
+                let _ = outer.shutdown(Shutdown::Both);
+            });
+        }
+    });
+    url
 }
 
 /// Answers as a peer that is too old to have the route.
