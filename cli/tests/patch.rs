@@ -7,7 +7,10 @@ use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use program::fake::{Peer, Request, Responder};
 use serde_json::{Value, json};
@@ -215,6 +218,31 @@ fn a_removed_machine_does_not_hide_a_forgotten_patch() {
     assert!(project.ok(&format!("{api} plan")).contains("REMOVES protection"));
     let (code, said) = project.run(&format!("{api} deploy -d"));
     assert_eq!((code, project.deployed()), (4, protected), "{said}");
+}
+
+#[test]
+fn a_failed_check_of_the_disk_does_not_move_a_deploy() {
+    let project = Project::of(PLAIN);
+    let (stored, checks) = (project.stored.clone(), AtomicUsize::new(0));
+    let (_dir, slow) = program::peer(move |request, response| {
+        if request.is("GET", "/v1/healthz") {
+            // The first check is that of the deploy's start. Later ones get no response.
+            if checks.fetch_add(1, Ordering::Relaxed) == 0 {
+                response.json(json!({"status": "ok"}));
+            }
+            return;
+        }
+
+        // The second failure shows that the client has dealt with the first.
+        let end = Instant::now() + Duration::from_secs(20);
+        while request.is("GET", "/v1/apps/shop") && checks.load(Ordering::Relaxed) < 3 && Instant::now() < end {
+            thread::sleep(Duration::from_millis(20));
+        }
+        stored.lock().unwrap().answer(request, response);
+    });
+
+    project.ok(&format!("--api {},{} deploy -d", program::url_of(&slow), program::url_of(&project.peer.1)));
+    assert!(project.peer.1.requests().is_empty(), "{:?}", project.peer.1.requests());
 }
 
 #[test]

@@ -131,6 +131,17 @@ impl Client {
         self.endpoints.len() > 1 && self.endpoints.iter().all(is_remote)
     }
 
+    /// Returns a client for only the peer that this one is using. Its failures do not move this one to another peer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pinned(&self) -> Self {
+        if !self.can_fail_over() {
+            return self.clone();
+        }
+        let endpoints = self.candidates().take(1).map(|(_, endpoint)| endpoint.clone()).collect();
+        Self { endpoints, first: Arc::default(), idle: Arc::default(), ..self.clone() }
+    }
+
     /// Returns the endpoints in the order in which to try them, each with its index.
     fn candidates(&self) -> impl Iterator<Item = (usize, &Endpoint)> {
         let (first, count) = (self.first.load(Ordering::Relaxed), self.endpoints.len());

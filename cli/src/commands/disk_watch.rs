@@ -45,7 +45,9 @@ async fn watch(client: &Client) -> Infallible {
     let mut interval = INTERVAL;
     loop {
         sleep(interval).await;
-        if let Ok(Some(fault)) = client.disk_fault().await {
+
+        // On a slow link, this call may time out behind an upload. The command must stay at the peer that gets the upload.
+        if let Ok(Some(fault)) = client.pinned().disk_fault().await {
             report(format!("warning: {}", one_line(&fault)));
             return pending().await;
         }
