@@ -6,6 +6,7 @@ use rialto_protocol::api::{TypedHistory, listed};
 use rialto_protocol::model::change::ChangeKind;
 
 use crate::args::Rollback;
+use crate::commands::deploy::origin;
 use crate::commands::history::short;
 use crate::commands::plan;
 use crate::exit::Failure;
@@ -15,8 +16,8 @@ use crate::prompt;
 /// The fields of a service that select its data, or say how that is protected.
 const DATA_FIELDS: [&str; 3] = ["container.mounts.volumes", "container.mounts.binds", "metadata.options.volumes"];
 
-/// Prints the plan of a rollback to `revision`. A terminal is asked if it stops a service, concerns data, or undoes
-/// another rollback.
+/// Prints the plan of a rollback to `revision`. A terminal is asked if it stops a service, concerns data, undoes
+/// another rollback, or passes over the deploy of a secret.
 pub async fn confirm(
     client: &Client,
     options: &Rollback,
@@ -60,7 +61,22 @@ pub async fn confirm(
             ));
         }
     }
+    if options.to.is_none() && ends_with_secret_deploy(history) {
+        report(
+            "warning: the last deploy only delivered a secret, which keeps its new value, so this undoes an earlier \
+             change; to go back, deploy the secret's earlier value",
+        );
+        needs_consent = true;
+    }
     prompt::confirm(&format!("roll {app} back to revision {}?", short(revision)), options.yes || !needs_consent)
+}
+
+/// Whether a deploy that changed no definition has followed a user's last change. A rollback skips it like any restart,
+/// but the user probably means to undo that deploy. Only the ID of a CLI's deploy tells it from `rialto restart`.
+fn ends_with_secret_deploy(history: &TypedHistory) -> bool {
+    let of_users = history.revisions.iter().rev().filter(|change| !change.by_steward);
+    let mut skipped = of_users.take_while(|change| !change.kind.alters_spec());
+    skipped.any(|change| change.kind == ChangeKind::Restart && origin::fingerprint_of(&change.row.revision).is_some())
 }
 
 /// Whether a service is left without tasks.
@@ -80,4 +96,42 @@ fn before_the_last_deploy(history: &TypedHistory) -> Option<&str> {
     let deploy = changes.next().filter(|change| change.kind == ChangeKind::Deploy)?;
     // A retried change may be listed twice.
     changes.map(|change| change.row.revision.as_str()).find(|revision| *revision != deploy.row.revision)
+}
+
+#[cfg(test)]
+mod tests {
+    use rialto_client::new_change;
+    use serde_json::json;
+
+    use super::*;
+
+    fn history(changes: &str) -> TypedHistory {
+        let row = |change: &str| {
+            let (kind, id) = match change {
+                "deploy" => ("deploy", origin::Origin::default().new_change()),
+                "secret" => ("restart", origin::Origin::default().new_change()),
+                "undone" => ("service_rollback", new_change()),
+                kind => (kind, new_change()),
+            };
+            json!({
+                "revision": id.hex(), "at": "2026-01-01T00:00:00.000Z", "machine": "m1", "generation": 1,
+                "author": "ada", "summary": "", "kind": kind, "by_steward": change == "undone",
+            })
+        };
+        let revisions: Vec<_> = changes.split(' ').map(row).collect();
+        let history = json!({ "app": "shop", "generation": 1, "revisions": revisions, "conflicts": [] });
+        serde_json::from_value(history).unwrap()
+    }
+
+    #[test]
+    fn the_deploy_of_a_secret_is_told_from_a_restart() {
+        for (changes, expected) in [
+            ("deploy deploy secret", true),
+            ("deploy deploy secret undone restart", true),
+            ("deploy deploy restart", false),
+            ("deploy secret deploy", false),
+        ] {
+            assert_eq!(ends_with_secret_deploy(&history(changes)), expected, "{changes}");
+        }
+    }
 }
