@@ -97,22 +97,30 @@ fn latest_by_user(cluster: &mut TestCluster) -> String {
 /// A corrected secret gives the same revision as the wrong one did.
 #[test]
 fn a_release_that_was_rolled_back_succeeds_once_its_cause_is_gone() {
-    let mut cluster = TestCluster::new(3, MACHINES);
-    let good = deploy_start_first(&mut cluster, &["forever"]);
-    assert_eq!(end(&mut cluster, &good).state, ChangeState::Succeeded);
+    for restarts_steward in [false, true] {
+        let mut cluster = TestCluster::new(3, MACHINES);
+        let good = deploy_start_first(&mut cluster, &["forever"]);
+        assert_eq!(end(&mut cluster, &good).state, ChangeState::Succeeded);
 
-    let fails_once = ["until", "3", "forever"];
-    let first = deploy_start_first(&mut cluster, &fails_once);
-    assert_eq!(end(&mut cluster, &first).state, ChangeState::RolledBack);
-    cluster.run(10_000);
+        let fails_once = ["until", "3", "forever"];
+        let first = deploy_start_first(&mut cluster, &fails_once);
+        assert_eq!(end(&mut cluster, &first).state, ChangeState::RolledBack);
+        cluster.run(10_000);
 
-    let second = deploy_start_first(&mut cluster, &fails_once);
-    let result = end(&mut cluster, &second);
-    assert_eq!(result.state, ChangeState::Succeeded, "{result:?}");
+        let second = deploy_start_first(&mut cluster, &fails_once);
+        if restarts_steward {
+            cluster.run(2_000);
+            let steward = cluster.steward(APP);
+            cluster.world.crash(steward, false);
+            cluster.world.start(steward);
+        }
+        let result = end(&mut cluster, &second);
+        assert_eq!(result.state, ChangeState::Succeeded, "{restarts_steward}: {result:?}");
 
-    cluster.run(30_000);
-    let tasks: Vec<_> = (0..MACHINES).flat_map(|at| cluster.containers(at, APP)).collect();
-    assert!(matches!(&tasks[..], [task] if task.spec.command == fails_once), "{tasks:?}");
+        cluster.run(30_000);
+        let tasks: Vec<_> = (0..MACHINES).flat_map(|at| cluster.containers(at, APP)).collect();
+        assert!(matches!(&tasks[..], [task] if task.spec.command == fails_once), "{tasks:?}");
+    }
 }
 
 /// A deploy delivers a changed secret as a restart.

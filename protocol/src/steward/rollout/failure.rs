@@ -129,7 +129,15 @@ pub(crate) fn any_failed_with(
     };
     let has_kept_old_task =
         entries.iter().any(|entry| entry.claim.revision != revision && !had_ended(entry) && !is_lost(entry));
-    let is_earlier_try = |entry: &ClaimEntry| has_kept_old_task && had_ended(entry);
+
+    // A peer that restarts learns of every end anew, so the owner's clock must decide. It may be behind, and therefore
+    // excuses no failure until a later attempt exists. The steward has judged that failure before it started the attempt.
+    let was_followed = |entry: &ClaimEntry| {
+        let is_later =
+            |other: &ClaimEntry| other.claim.revision == revision && other.claim.attempt > entry.claim.attempt;
+        entry.ended_at(now).is_some_and(|ended| ended <= began) && entries.iter().any(is_later)
+    };
+    let is_earlier_try = |entry: &ClaimEntry| has_kept_old_task && (had_ended(entry) || was_followed(entry));
 
     // The outage of a registry says nothing about a later rollout, even without an old task.
     let is_earlier_pull =
