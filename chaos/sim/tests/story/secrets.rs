@@ -1,10 +1,10 @@
 //! Tests that a deploy restarts exactly the services whose secrets have changed, and which tasks hold an old value.
 
-use rialto_protocol::base::ids::{ChangeId, KeyId};
+use rialto_protocol::base::ids::{ChangeId, ClaimId, KeyId};
 use rialto_protocol::event::Request;
-use rialto_protocol::model::ServiceSpec;
 use rialto_protocol::model::secret::Secret;
 use rialto_protocol::model::volume::{Content, FileMount, Named};
+use rialto_protocol::model::{Condition, Restart, ServiceSpec};
 use rialto_sim::test_cluster::{TestCluster, service};
 
 fn set_secret(cluster: &mut TestCluster) {
@@ -96,4 +96,38 @@ fn a_task_of_an_earlier_revision_holds_the_secrets_of_that_revision() {
 
     let remarks = cluster.view(0).secret_holders(&["token".into()], |_, _| false).remarks();
     assert!(matches!(&remarks[..], [remark] if remark.contains("still has its old value")), "{remarks:?}");
+}
+
+/// Deploys a migration and a service that waits for it. Both have the secret. Returns the claims of the service.
+fn deploy_with_migration(cluster: &mut TestCluster) -> Vec<ClaimId> {
+    let content = Content::Sealed(Named::Shared { name: "token".into(), external: true });
+    let mut web: ServiceSpec = service(1, 100);
+    web.container.mounts.files.push(FileMount { path: "/token".into(), content, uid: 0, gid: 0, mode: 0o444 });
+    let migrate = ServiceSpec { command: vec!["true".into()], restart: Restart::No, ..web.clone() };
+    web.depends_on.insert("migrate".into(), Condition::ServiceCompletedSuccessfully);
+    cluster.deploy("shop", vec![("web", web), ("migrate", migrate)]);
+    cluster.run(30_000);
+
+    let live = cluster.world.machines.iter().flat_map(|machine| &machine.executor.live);
+    live.filter(|(_, task)| task.spec.task.service == "web").map(|(claim, _)| *claim).collect()
+}
+
+#[test]
+fn a_migration_that_fails_with_a_changed_secret_keeps_the_old_tasks() {
+    let mut cluster = TestCluster::new(7, 3);
+    let break_migration = |cluster: &mut TestCluster, command: Option<&str>| {
+        cluster.world.machines.iter_mut().for_each(|machine| machine.executor.crashes = command.map(String::from));
+    };
+    set_secret(&mut cluster);
+    let before = deploy_with_migration(&mut cluster);
+    assert_eq!(before.len(), 1);
+
+    break_migration(&mut cluster, Some("true"));
+    set_secret(&mut cluster);
+    assert_eq!(deploy_with_migration(&mut cluster), before);
+
+    break_migration(&mut cluster, None);
+    set_secret(&mut cluster);
+    let after = deploy_with_migration(&mut cluster);
+    assert!(after.len() == 1 && after != before, "{after:?}");
 }

@@ -10,8 +10,10 @@ use crate::brain::env::Env;
 use crate::brain::rules::{self, NO_SLOTS, stop_order};
 use crate::ledger::Document;
 use crate::ledger::index::{ClaimEntry, Slots};
+use crate::ledger::results::Request;
 use crate::membership::State;
 use crate::model::rollout::{Phase, Progress};
+use crate::model::volume::Content;
 use crate::model::{AppSpec, ClaimState, Condition, Health, ServiceSpec};
 use crate::steward::readiness::Readiness;
 use crate::steward::reconcile::{Plan, Wait};
@@ -74,16 +76,32 @@ impl Start {
         if service.revisions_before_restarts().any(has_run) { Start::Again } else { Start::New }
     }
 
-    /// Whether the revision waits until a dependency meets its condition.
-    pub(super) fn awaits(self, env: &Env, (app, spec): (&AppId, &AppSpec), dependency: &str) -> bool {
+    /// Whether the revision of the service `name` waits until a dependency meets its condition.
+    pub(super) fn awaits(self, env: &Env, (app, spec): (&AppId, &AppSpec), name: &str, dependency: &str) -> bool {
         match self {
             Start::New => true,
-            Start::Again => {
-                spec.services.get(dependency).is_some_and(|other| is_coming_up(env, app, dependency, other))
-            }
+            Start::Again => spec.services.get(dependency).is_some_and(|other| {
+                is_coming_up(env, app, dependency, other) || tries_secrets_first(env, app, name, (dependency, other))
+            }),
             Start::Rollback => false,
         }
     }
+}
+
+/// Whether a dependency is a job with secrets, which the service's last restart has run again.
+///
+/// A deploy delivers a changed secret as a restart. If a migration fails with the new value, the service would probably
+/// fail too, so its old tasks stay. A restart of the service alone does not wait.
+fn tries_secrets_first(env: &Env, app: &AppId, name: &str, (dependency, job): (&str, &ServiceSpec)) -> bool {
+    let has_secrets = job.container.mounts.files.iter().any(|file| matches!(file.content, Content::Sealed(_)));
+    if !job.is_batch() || !has_secrets {
+        return false;
+    }
+
+    let Some(document) = env.state.documents().get(app) else { return false };
+    let revises = |request: &Request, name: &str| request.targets.get(name).is_some_and(|target| target.is_revised);
+    let restart = document.results().requests().rfind(|(_, request)| revises(request, name));
+    restart.is_some_and(|(_, request)| revises(request, dependency))
 }
 
 /// Whether a dependency can be expected to meet its condition: it has not failed, and no other version of it runs.

@@ -191,7 +191,7 @@ impl Steward {
 
         let cache = stewarded.map(|stewarded| &stewarded.conditions);
         let mut awaited =
-            service.depends_on.iter().filter(|(dependency, _)| start.awaits(env, (app, spec), dependency));
+            service.depends_on.iter().filter(|(dependency, _)| start.awaits(env, (app, spec), name, dependency));
         awaited.find_map(|(dependency, condition)| {
             let cached = cache.and_then(|cache| cache.get(&(dependency.clone(), *condition)));
             cached.cloned().unwrap_or_else(|| unmet(env, app, spec, dependency, *condition))
@@ -258,7 +258,8 @@ pub(crate) fn blocking_dependency(
 
     let start = Start::of(document, (name, service), claims, env.state.progress_of(app, name).as_ref());
     let spec: &AppSpec = &document.spec;
-    let mut awaited = service.depends_on.iter().filter(|(dependency, _)| start.awaits(env, (app, spec), dependency));
+    let mut awaited =
+        service.depends_on.iter().filter(|(dependency, _)| start.awaits(env, (app, spec), name, dependency));
     awaited.find_map(|(dependency, condition)| {
         let evaluate = || unmet(env, app, spec, dependency, *condition);
         known.entry((dependency.clone(), *condition)).or_insert_with(evaluate).clone()
