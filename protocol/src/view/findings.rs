@@ -11,6 +11,7 @@ use crate::brain::resources;
 use crate::ledger::Document;
 use crate::ledger::change::ClassifiedChange;
 use crate::ledger::index::tokens::TokenRecord;
+use crate::ledger::results::{Ending, Request};
 use crate::membership::State;
 use crate::model::change::ChangeKind;
 use crate::model::namespace::{cli_for, unqualify};
@@ -161,6 +162,18 @@ impl View<'_> {
     /// A rollout that has stopped or was rolled back automatically. The next one that succeeds ends the finding.
     fn rollout_finding(&self, document: &Document, name: &str) -> Option<Finding> {
         let (app, progress) = (&document.app, self.brain.state().progress_of(&document.app, name)?);
+
+        // A restart that rescues a failing rollback counts as that rollback, so only its change records the success.
+        let results = document.results();
+        let revises = |request: &Request| request.targets.get(name).is_some_and(|target| target.is_revised);
+        if !progress.is_on()
+            && let Some((id, request)) = results.requests().rfind(|(_, request)| revises(request))
+            && !request.by_steward
+            && results.end(id).is_some_and(|end| end.ending == Ending::Succeeded)
+        {
+            return None;
+        }
+
         let outcome = match progress.phase {
             Phase::Failed => Some("failed"),
             _ if progress.back && self.is_automatic_rollback(document, progress.began) => {

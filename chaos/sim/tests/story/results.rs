@@ -1,5 +1,6 @@
 //! Tests that the end of a change is recorded, and stays as it is.
 
+use rialto_protocol::api::findings::Finding;
 use rialto_protocol::api::{ChangeResult, ChangeState};
 use rialto_protocol::base::ids::ChangeId;
 use rialto_protocol::event::Request;
@@ -142,4 +143,23 @@ fn a_restart_right_after_a_rollback_is_a_release_that_can_be_rolled_back() {
 
     cluster.run(30_000);
     assert_eq!(cluster.running(APP), 1);
+}
+
+/// A wrong secret also fails the rollback, because the restored tasks get it too.
+#[test]
+fn a_restart_that_rescues_a_failed_rollback_ends_the_finding() {
+    let restart = |cluster: &mut TestCluster, id: u8, crashes: Option<&str>| {
+        cluster.world.machines.iter_mut().for_each(|machine| machine.executor.crashes = crashes.map(String::from));
+        let change = ChangeId([id; 16]);
+        cluster.ask(Request::Renew { change, author: "test".into(), app: APP.into(), service: None });
+        let state = end(cluster, &change.hex()).state;
+        cluster.run(15_000);
+        (state, cluster.view(0).findings().iter().any(|finding| finding.kind == Finding::ROLLOUT_FAILED))
+    };
+    let mut cluster = TestCluster::new(5, MACHINES);
+    let good = deploy(&mut cluster, "1", "forever");
+    assert_eq!(end(&mut cluster, &good).state, ChangeState::Succeeded);
+
+    assert_eq!(restart(&mut cluster, 98, Some("forever")), (ChangeState::RolledBack, true));
+    assert_eq!(restart(&mut cluster, 99, None), (ChangeState::Succeeded, false));
 }
