@@ -8,6 +8,7 @@ use rialto_client::{Client, Part};
 use rialto_protocol::api::{ChangeResult, ChangeState, LogLine, TaskRow};
 use rialto_protocol::model::AppSpec;
 use rialto_protocol::model::app::RESTARTED_AFTER_SUCCESS;
+use rialto_protocol::model::volume::Content;
 use tokio::time::{Instant, timeout_at};
 
 use super::display::Display;
@@ -129,6 +130,13 @@ fn next_step(awaited: &Awaited<'_>, result: &ChangeResult, spec: Option<&AppSpec
         steps.push(format!("the job runs again when it changes, or after `rialto restart {job}`"));
         steps.push(format!("`rialto job retry {job}` repeats only its failed tasks"));
     }
+
+    // A deploy delivers a changed secret as a restart. A rollback restores only definitions, so it would not help.
+    if result.kind == "restart" && spec.is_some_and(has_secrets) {
+        steps.push("if a secret has changed, deploy its earlier value, because no rollback restores that".into());
+        return steps.join("; ");
+    }
+
     match (&result.last_good, result.state) {
         (Some(good), ChangeState::RolledBack) => steps.push(format!(
             "to take the app's other services back too, run `rialto rollback {app} --revision {}`",
@@ -139,6 +147,11 @@ fn next_step(awaited: &Awaited<'_>, result: &ChangeResult, spec: Option<&AppSpec
         (None, _) => steps.push(format!("if an earlier revision has worked, go back with `rialto rollback {app}`")),
     }
     steps.join("; ")
+}
+
+fn has_secrets(spec: &AppSpec) -> bool {
+    let mut files = spec.services.values().flat_map(|service| &service.container.mounts.files);
+    files.any(|file| matches!(file.content, Content::Sealed(_)))
 }
 
 /// Counts the tasks that serve, by service and version. Jobs serve nothing.
@@ -186,6 +199,23 @@ fn last_lines(output: &[u8]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_secret_is_not_answered_with_a_rollback() {
+        let text = "services: {web: {image: web, secrets: [key]}}\nsecrets: {key: {external: true}}";
+        let spec = rialto_protocol::compose::parse(text, "compose.yaml").unwrap().spec;
+        let names = ["shop".to_string()];
+        let awaited = Awaited { subject: Subject::Change("0b"), names: &names, before: &Default::default() };
+
+        for (kind, expected) in [("restart", [true, false]), ("deploy", [false, true])] {
+            let mut result = ChangeResult::default();
+            result.kind = kind.into();
+            result.state = ChangeState::Failed;
+            result.last_good = Some("0a".into());
+            let hint = next_step(&awaited, &result, Some(&spec));
+            assert_eq!(["its earlier value", "rialto rollback"].map(|words| hint.contains(words)), expected, "{hint}");
+        }
+    }
 
     #[test]
     fn the_last_lines_are_bounded_text() {

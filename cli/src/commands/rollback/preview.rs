@@ -61,12 +61,13 @@ pub async fn confirm(
             ));
         }
     }
-    if options.to.is_none() && ends_with_secret_deploy(history) {
-        report(
-            "warning: the last deploy only delivered a secret, which keeps its new value, so this undoes an earlier \
-             change; to go back, deploy the secret's earlier value",
-        );
-        needs_consent = true;
+    if ends_with_secret_deploy(history) {
+        let effect = if options.to.is_none() { ", so this undoes an earlier change" } else { "" };
+        report(format!(
+            "warning: the last deploy only delivered a secret, which keeps its new value{effect}; to go back, deploy the \
+             secret's earlier value"
+        ));
+        needs_consent |= options.to.is_none();
     }
     prompt::confirm(&format!("roll {app} back to revision {}?", short(revision)), options.yes || !needs_consent)
 }
