@@ -63,5 +63,9 @@ test("a page that opens after a kill shows the memory before it, also on a phone
     .click();
   await page.getByText("The hour around").waitFor();
   assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth));
+
+  // Only a process of the task was killed, so the service works.
+  await page.getByText("running", { exact: true }).first().waitFor();
+  assert.equal(await page.getByText("failing", { exact: true }).count(), 0);
   await rialto(["rm", "--yes", "hungry"]);
 });

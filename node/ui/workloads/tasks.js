@@ -66,7 +66,8 @@ export function current(rows) {
 /** @param {Api.TaskRow} row @returns {[label: string, tone: Tone]} */
 export function stateOf(row) {
   if (row.lost) return ["lost", "bad"];
-  if (row.oom_killed) return ["out of memory", "bad"];
+  // A task that has lost only one of its processes keeps running, and may be healthy.
+  if (row.oom_killed && row.state !== "running") return ["out of memory", "bad"];
   switch (row.state) {
     case "running":
       if (row.health === "starting") return ["starting", "info"];
@@ -104,7 +105,9 @@ export function plainReason(text) {
 
 /** @param {Api.TaskRow} row */
 export function taskBadge(row) {
-  return badge(...stateOf(row));
+  const [label, tone] = stateOf(row);
+  if (row.oom_killed && tone === "ok") return badge(`${label}, lost a process: out of memory`, "warn");
+  return badge(label, tone);
 }
 
 /** @param {Api.ServiceSpec} spec @param {Api.TaskRow[]} rows The tasks of this service. @returns {Summary} */
