@@ -228,7 +228,7 @@ volumes: {data: {x-rialto: {backup: {to: 's3:https://s3.test/a', secret: rialto-
 secrets: {rialto-backup: {file: backup.env}}";
     let mut files = upload(&[("compose.yaml", WEB), ("compose.rialto.yaml", patch)]);
     let answer = plan(&api, &files).await;
-    assert!(listed(&answer["errors"]).concat().contains("shop/rialto-backup"), "{answer}");
+    assert!(listed(&answer["errors"]).concat().contains("backup.env is not in the upload"), "{answer}");
 
     let credentials = "RESTIC_PASSWORD=a\nAWS_ACCESS_KEY_ID=b\nAWS_SECRET_ACCESS_KEY=c";
     let whole = upload(&[("compose.yaml", WEB), ("compose.rialto.yaml", patch), ("backup.env", credentials)]);
