@@ -251,7 +251,11 @@ async fn dispatch(client: Client, out: Output, mut command: CliCommand) -> Resul
         CliCommand::Doctor(doctor) => return doctor::doctor(&client, out, doctor).await,
         CliCommand::Ui(ui) => ui::ui(&client, out, ui).await?,
         CliCommand::Version(_) => version::version(&client, out).await?,
-        CliCommand::Completion(_) | CliCommand::Man(_) | CliCommand::Config(_) | CliCommand::Context(_) | CliCommand::SshRelay(_) => {}
+        CliCommand::Completion(_)
+        | CliCommand::Man(_)
+        | CliCommand::Config(_)
+        | CliCommand::Context(_)
+        | CliCommand::SshRelay(_) => {}
     }
     if !shows_machines && let Some((alive, known)) = client.minority() {
         crate::output::report(format!(
