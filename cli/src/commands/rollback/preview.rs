@@ -2,14 +2,14 @@
 
 use rialto_client::Client;
 use rialto_protocol::api::plan::{Change, FieldChange, ServicePlan};
-use rialto_protocol::api::{TypedHistory, listed};
+use rialto_protocol::api::{ChangeState, TypedHistory, TypedRevision, listed};
 use rialto_protocol::model::change::ChangeKind;
 
 use crate::args::Rollback;
 use crate::commands::deploy::origin;
 use crate::commands::history::short;
 use crate::commands::plan;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::{one_line, report};
 use crate::prompt;
 
@@ -18,6 +18,10 @@ const DATA_FIELDS: [&str; 3] = ["container.mounts.volumes", "container.mounts.bi
 
 /// Prints the plan of a rollback to `revision`. A terminal is asked if it stops a service, concerns data, undoes
 /// another rollback, or passes over the deploy of a secret.
+///
+/// # Errors
+///
+/// The user declined, or the fault lies with a secret, which no rollback restores.
 pub async fn confirm(
     client: &Client,
     options: &Rollback,
@@ -25,6 +29,15 @@ pub async fn confirm(
     revision: &str,
 ) -> Result<(), Failure> {
     let app = &options.app;
+    if options.to.is_none() && is_broken_by_secret(history) {
+        let message =
+            format!("the last deploy of {app} only delivered a secret, and a rollback cannot restore a secret");
+        return Err(Failure::new(Exit::Refused, message).hint(format!(
+            "deploy the secret's earlier value; `rialto rollback {app} --revision {}` undoes the change before that deploy",
+            short(revision)
+        )));
+    }
+
     let mut needs_consent = false;
     match client.rollback_plan(app, revision).await {
         Ok(found) => {
@@ -61,7 +74,7 @@ pub async fn confirm(
             ));
         }
     }
-    if ends_with_secret_deploy(history) {
+    if last_secret_deploy(history).is_some() {
         let effect = if options.to.is_none() { ", so this undoes an earlier change" } else { "" };
         report(format!(
             "warning: the last deploy only delivered a secret, which keeps its new value{effect}; to go back, deploy the \
@@ -72,12 +85,20 @@ pub async fn confirm(
     prompt::confirm(&format!("roll {app} back to revision {}?", short(revision)), options.yes || !needs_consent)
 }
 
-/// Whether a deploy that changed no definition has followed a user's last change. A rollback skips it like any restart,
+/// The newest deploy that changed no definition, if it followed a user's last change. A rollback skips it like any restart,
 /// but the user probably means to undo that deploy. Only the ID of a CLI's deploy tells it from `rialto restart`.
-fn ends_with_secret_deploy(history: &TypedHistory) -> bool {
+fn last_secret_deploy(history: &TypedHistory) -> Option<&TypedRevision> {
     let of_users = history.revisions.iter().rev().filter(|change| !change.by_steward);
     let mut skipped = of_users.take_while(|change| !change.kind.alters_spec());
-    skipped.any(|change| change.kind == ChangeKind::Restart && origin::fingerprint_of(&change.row.revision).is_some())
+    skipped.find(|change| change.kind == ChangeKind::Restart && origin::fingerprint_of(&change.row.revision).is_some())
+}
+
+/// Whether the definition has worked, and the deploy of a secret then has not. A rollback would undo the wrong change.
+fn is_broken_by_secret(history: &TypedHistory) -> bool {
+    let state = |change: &TypedRevision| change.result.as_ref().map(|result| result.state);
+    let definition = super::changes(history).next().and_then(state);
+    let secret = last_secret_deploy(history).and_then(state);
+    definition == Some(ChangeState::Succeeded) && secret.is_some_and(|state| state != ChangeState::Succeeded)
 }
 
 /// Whether a service is left without tasks.
@@ -106,8 +127,10 @@ mod tests {
 
     use super::*;
 
+    /// Parses changes of the form `KIND` or `KIND:STATE`.
     fn history(changes: &str) -> TypedHistory {
         let row = |change: &str| {
+            let (change, state) = change.split_once(':').unwrap_or((change, "succeeded"));
             let (kind, id) = match change {
                 "deploy" => ("deploy", origin::Origin::default().new_change()),
                 "secret" => ("restart", origin::Origin::default().new_change()),
@@ -117,6 +140,7 @@ mod tests {
             json!({
                 "revision": id.hex(), "at": "2026-01-01T00:00:00.000Z", "machine": "m1", "generation": 1,
                 "author": "ada", "summary": "", "kind": kind, "by_steward": change == "undone",
+                "result": { "state": state },
             })
         };
         let revisions: Vec<_> = changes.split(' ').map(row).collect();
@@ -132,7 +156,21 @@ mod tests {
             ("deploy deploy restart", false),
             ("deploy secret deploy", false),
         ] {
-            assert_eq!(ends_with_secret_deploy(&history(changes)), expected, "{changes}");
+            assert_eq!(last_secret_deploy(&history(changes)).is_some(), expected, "{changes}");
+        }
+    }
+
+    #[test]
+    fn a_working_release_is_not_undone_for_a_wrong_secret() {
+        for (changes, expected) in [
+            ("deploy deploy secret:failed", true),
+            ("deploy deploy secret:open", true),
+            ("deploy deploy secret:rolled_back undone restart:failed", true),
+            ("deploy deploy secret:failed secret", false),
+            ("deploy deploy:failed secret:failed", false),
+            ("deploy deploy restart:failed", false),
+        ] {
+            assert_eq!(is_broken_by_secret(&history(changes)), expected, "{changes}");
         }
     }
 }
