@@ -99,7 +99,8 @@ impl Bidder {
     ) -> Option<Vec<PortBinding>> {
         let fixed: BTreeSet<u16> =
             wanted.clone().filter_map(PortSpec::host_ports).flat_map(|ports| ports.numbers()).collect();
-        let mut candidates = PORTS.cycle().skip(usize::from(start) % PORTS.len()).take(PORTS.len());
+        let first = PORTS.start() + start % PORTS.len() as u16;
+        let mut candidates = (first..=*PORTS.end()).chain(*PORTS.start()..first);
         let mut bindings = Vec::new();
         for port in wanted {
             let is_free = |number: &u16| {
