@@ -14,7 +14,7 @@ use crate::ledger::index::Slots;
 use crate::membership::State;
 use crate::model::change::ChangeKind;
 use crate::model::schedule::instant_of;
-use crate::model::{Condition, ServiceSpec};
+use crate::model::{Condition, Outcome, ServiceSpec};
 use crate::steward::gang_end::is_follower_reason;
 use crate::steward::run::{Job, Verdict, state_of};
 use crate::steward::{array, cron};
@@ -65,6 +65,27 @@ impl View<'_> {
             _ => Some(run),
         };
         runs.filter_map(narrow).collect()
+    }
+
+    /// Whether a run from an earlier view has neither ended nor become blocked. One unfinished task proves that, so a wait
+    /// for a large array need not judge all its tasks at each change. With `false`, only a new listing can tell.
+    pub fn is_still_open(&self, run: &JobRun) -> bool {
+        let Some((_, document)) = self.living_of(Some(&run.app)).next() else { return false };
+        let Some(spec) = document.spec.services.get(&run.service) else { return false };
+
+        // A dependency may block the run, and the run of a schedule may have several steps.
+        if !is_job(document, spec) || !spec.depends_on.is_empty() || spec.schedule.is_some() {
+            return false;
+        }
+
+        let outcomes = document.outcomes_by_slot(&run.service);
+        let is_away = |machine: &PeerId| self.has_stale_claims(machine);
+        let job = self.judge_of(document, (&run.service, spec), outcomes.as_deref(), &is_away);
+
+        // The last tasks start last.
+        let mut candidates = run.tasks.iter().rev().filter(|task| !task.state.has_ended());
+        let Some(open) = candidates.find(|task| !job.task(&task.slot, true).state.has_ended()) else { return false };
+        steward::shown_slots(&self.brain.env, &document.app, document, &run.service, spec).contains(&open.slot)
     }
 
     /// By service, the slots of the unfinished tasks under a name. `None` if the name means no run.
@@ -141,44 +162,32 @@ impl View<'_> {
 
     /// The runs of one service, oldest first.
     pub(super) fn runs_of(&self, document: &Document, name: &str, spec: &ServiceSpec) -> Vec<JobRun> {
-        let is_job = (spec.is_batch() || document.spec.single_run) && spec.sidecar_of().is_none();
+        let is_job = is_job(document, spec);
         if !is_job && !document.runs.contains_key(name) {
             return Vec::new();
         }
 
         let outcomes = document.outcomes_by_slot(name);
-        let is_away = |machine: &PeerId| self.brain.members().state(machine) > State::Suspect;
-        let mut job = Job {
-            spec,
-            revision: revision_of(document, name, spec),
-            claims: self.brain.index().slots(&document.app, name).unwrap_or(&NO_CLAIMS),
-            outcomes: outcomes.as_deref(),
-            is_away: &is_away,
-        };
+        let is_away = |machine: &PeerId| self.has_stale_claims(machine);
+        let mut job = self.judge_of(document, (name, spec), outcomes.as_deref(), &is_away);
 
         let shown = steward::shown_slots(&self.brain.env, &document.app, document, name, spec);
-        let wanted: BTreeSet<&str> = shown.iter().map(String::as_str).collect();
-        let mut members = scheduled_runs(&job, &wanted);
-        for slot in &shown {
-            let run = array::parts(slot).0;
-            if is_job || run.is_some() {
-                members.entry(run.map(String::from)).or_default().insert((array::parts(slot).1, slot.clone()));
-            }
-        }
-        if is_job && spec.replicas == 0 && spec.schedule.is_none() {
-            let stopped = self.stopped_slots(document, name, &mut job);
-            for slot in stopped {
-                members.entry(None).or_default().insert((array::parts(&slot).1, slot));
-            }
+        let (own, apart): (Vec<String>, Vec<String>) = shown.into_iter().partition(|slot| slot_is_own(slot));
+        let mut members = runs_apart(&job, &apart);
+        if is_job {
+            let is_stopped = spec.replicas == 0 && spec.schedule.is_none();
+            let stopped = if is_stopped { self.stopped_slots(document, name, &mut job) } else { Vec::new() };
+            members.extend(own_run(own, stopped).map(|own| (None, own)));
         }
 
         let deploy = self.deployment(document, name, job.revision);
         let requesters = self.requesters(document, name);
+        let prefix = format!("{}.{name}.", document.app.name);
         let mut runs = Vec::new();
         for (run, slots) in members {
-            let judge = |(index, slot): (u32, String)| {
-                let verdict = job.task(&slot, wanted.contains(slot.as_str()));
-                self.job_task(format!("{}.{name}.{slot}", document.app.name), (index, slot), &verdict)
+            let judge = |Member { index, slot, is_wanted }| {
+                let verdict = job.task(&slot, is_wanted);
+                self.job_task([prefix.as_str(), slot.as_str()].concat(), (index, slot), &verdict)
             };
             let tasks: Vec<JobTask> = slots.into_iter().map(judge).collect();
 
@@ -192,6 +201,17 @@ impl View<'_> {
         }
         runs.order_by_key(|run| run.submitted_at_ms);
         runs
+    }
+
+    fn judge_of<'a>(
+        &'a self,
+        document: &Document,
+        (name, spec): (&str, &'a ServiceSpec),
+        outcomes: Option<&'a BTreeMap<String, Outcome>>,
+        is_away: &'a dyn Fn(&PeerId) -> bool,
+    ) -> Job<'a> {
+        let claims = self.brain.index().slots(&document.app, name).unwrap_or(&NO_CLAIMS);
+        Job { spec, revision: revision_of(document, name, spec), claims, outcomes, is_away }
     }
 
     fn job_run(
@@ -234,6 +254,10 @@ impl View<'_> {
         found
     }
 
+    fn has_stale_claims(&self, machine: &PeerId) -> bool {
+        self.brain.members().state(machine) > State::Suspect
+    }
+
     /// Whether a service depends on a job whose run can no longer succeed, also through other jobs that wait.
     fn awaits_broken_job(&self, document: &Document, service: &str) -> bool {
         let services = &document.spec.services;
@@ -258,14 +282,8 @@ impl View<'_> {
     /// The states of the tasks in the run that a deploy has started.
     fn own_counts(&self, document: &Document, name: &str, spec: &ServiceSpec) -> TaskCounts {
         let outcomes = document.outcomes_by_slot(name);
-        let is_away = |machine: &PeerId| self.brain.members().state(machine) > State::Suspect;
-        let mut job = Job {
-            spec,
-            revision: revision_of(document, name, spec),
-            claims: self.brain.index().slots(&document.app, name).unwrap_or(&NO_CLAIMS),
-            outcomes: outcomes.as_deref(),
-            is_away: &is_away,
-        };
+        let is_away = |machine: &PeerId| self.has_stale_claims(machine);
+        let mut job = self.judge_of(document, (name, spec), outcomes.as_deref(), &is_away);
 
         let is_stopped = spec.replicas == 0 && spec.schedule.is_none() && spec.may_end();
         let slots = match is_stopped {
@@ -372,12 +390,48 @@ fn slot_is_own(slot: &str) -> bool {
     array::parts(slot).0.is_none()
 }
 
-/// By run, the index and the name of each slot. `None` is the job's own run.
-type Members = BTreeMap<Option<String>, BTreeSet<(u32, String)>>;
+/// Whether a deploy of the service starts a run.
+fn is_job(document: &Document, spec: &ServiceSpec) -> bool {
+    (spec.is_batch() || document.spec.single_run) && spec.sidecar_of().is_none()
+}
+
+/// A task of a run.
+struct Member {
+    index: u32,
+    slot: String,
+    /// Whether the steward would start it if it were missing.
+    is_wanted: bool,
+}
+
+/// The tasks of the job's own run, in the order of their indexes. `None` if it has none.
+fn own_run(wanted: Vec<String>, stopped: Vec<String>) -> Option<Vec<Member>> {
+    let slots = wanted.into_iter().map(|slot| (slot, true)).chain(stopped.into_iter().map(|slot| (slot, false)));
+    let member = |(slot, is_wanted): (String, bool)| Member { index: array::parts(&slot).1, slot, is_wanted };
+    let mut members: Vec<Member> = slots.map(member).collect();
+    members.order_by(|one, other| (one.index, &one.slot).cmp(&(other.index, &other.slot)));
+    members.dedup_by(|later, earlier| later.slot == earlier.slot);
+    (!members.is_empty()).then_some(members)
+}
+
+/// The tasks of each scheduled or requested run. `wanted` has the slots of such runs that the steward would start.
+fn runs_apart(job: &Job<'_>, wanted: &[String]) -> BTreeMap<Option<String>, Vec<Member>> {
+    let wanted: BTreeSet<&str> = wanted.iter().map(String::as_str).collect();
+    let mut runs = scheduled_runs(job, &wanted);
+    for slot in &wanted {
+        let (run, index) = array::parts(slot);
+        runs.entry(run.map(String::from)).or_default().insert((index, slot.to_string()));
+    }
+
+    let member = |(index, slot): (u32, String)| Member { index, is_wanted: wanted.contains(slot.as_str()), slot };
+    runs.into_iter().map(|(run, slots)| (run, slots.into_iter().map(member).collect())).collect()
+}
+
+/// By run, the index and the name of each slot.
+type RunSlots = BTreeMap<Option<String>, BTreeSet<(u32, String)>>;
 
 /// The scheduled runs that have begun or were cancelled.
-fn scheduled_runs(job: &Job<'_>, wanted: &BTreeSet<&str>) -> Members {
-    let mut members = Members::new();
+fn scheduled_runs(job: &Job<'_>, wanted: &BTreeSet<&str>) -> RunSlots {
+    let mut members = RunSlots::new();
     let mut sizes: BTreeMap<&str, u32> = BTreeMap::new();
     for slot in job.claims.keys().chain(job.outcomes.into_iter().flat_map(BTreeMap::keys)) {
         let (Some(run), index) = array::parts(slot) else { continue };

@@ -117,6 +117,37 @@ fn a_task_that_exits_with_0_at_its_stop_has_not_succeeded() {
 }
 
 #[test]
+fn an_earlier_listing_of_a_run_stays_open_only_while_the_run_does() {
+    let array = || ServiceSpec { batch: Batch { parallelism: 1, ..Batch::default() }, ..job(2) };
+    let ends: [fn(&mut Etl); 4] = [
+        Etl::finish_running_tasks,
+        |etl| etl.cancel("etl.extract"),
+        |etl| etl.act(ServiceAction::Stop { service: only("extract") }),
+        |etl| {
+            etl.cluster.deploy("etl", vec![("extract", service(2, 10))]);
+            etl.cluster.run(5_000);
+        },
+    ];
+    for (case, end) in ends.into_iter().enumerate() {
+        let mut etl = Etl::new(vec![("extract", array())]);
+        let listed = etl.named("etl.extract");
+        etl.finish_running_tasks();
+        assert!(etl.cluster.view(1).is_still_open(&listed), "case {case}");
+
+        end(&mut etl);
+        assert!(!etl.cluster.view(1).is_still_open(&listed), "case {case}");
+    }
+}
+
+#[test]
+fn an_earlier_listing_does_not_hide_that_a_run_is_blocked() {
+    let mut etl = Etl::pipeline(job(1), 1);
+    let listed = etl.named("etl.load");
+    etl.cancel("etl.extract");
+    assert!(etl.named("etl.load").blocked && !etl.cluster.view(1).is_still_open(&listed));
+}
+
+#[test]
 fn a_success_outlasts_a_stop() {
     let mut etl = Etl::pipeline(job(2), 1);
     etl.act(ServiceAction::Stop { service: only("load") });

@@ -20,7 +20,7 @@ use crate::tasks::{WAIT_MS, WAIT_MS_MAX};
 
 /// The longest time between two looks at awaited runs. The loss of a machine can end a run without changing its app.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
-/// The shortest such time. A large array changes all the time, and each look judges all its tasks.
+/// The shortest such time. A large array changes all the time, and a look may judge all its tasks.
 const LOOK_PAUSE: Duration = Duration::from_millis(25);
 
 #[derive(Deserialize, JsonSchema)]
@@ -102,7 +102,8 @@ async fn await_runs(api: &Shared, name: &str, all: bool, timeout_ms: u64) -> Res
     // The runs that begin later do not count, or the wait for a busy schedule would never end.
     let identify = |run: &JobRun| (run.service.clone(), run.run.clone());
     let awaited: BTreeSet<(String, Option<String>)> = runs.iter().map(identify).collect();
-    while !runs.iter().all(is_settled) && Instant::now() < deadline {
+    let mut is_late = Instant::now() >= deadline;
+    while !is_late && !runs.iter().all(is_settled) {
         tokio::select! {
             is_open = signal.changed() => if !is_open { return Err(Problem::going_down()) },
             () = sleep_until(deadline.min(Instant::now() + LOOK_INTERVAL)) => {}
@@ -110,8 +111,14 @@ async fn await_runs(api: &Shared, name: &str, all: bool, timeout_ms: u64) -> Res
         }
         sleep(LOOK_PAUSE).await;
 
+        // Only the answer needs the present state of every task.
+        is_late = Instant::now() >= deadline;
         let whole = name.to_string();
-        runs = api.reread(move |view| runs_of(view, &whole, true)).await??;
+        let look = move |view: View<'_>| {
+            let goes_on = !is_late && runs.iter().all(|run| is_settled(run) || view.is_still_open(run));
+            if goes_on { Ok(runs) } else { runs_of(view, &whole, true) }
+        };
+        runs = api.reread(look).await??;
         runs.retain(|run| awaited.contains(&identify(run)));
         if runs.len() < awaited.len() {
             return Err(Problem::new(ErrorCode::Conflict, format!("a run of {name} was removed before its end")));
