@@ -96,9 +96,17 @@ fn last_secret_deploy(history: &TypedHistory) -> Option<&TypedRevision> {
 /// Whether the definition has worked, and the deploy of a secret then has not. A rollback would undo the wrong change.
 fn is_broken_by_secret(history: &TypedHistory) -> bool {
     let state = |change: &TypedRevision| change.result.as_ref().map(|result| result.state);
-    let definition = super::changes(history).next().and_then(state);
-    let secret = last_secret_deploy(history).and_then(state);
-    definition == Some(ChangeState::Succeeded) && secret.is_some_and(|state| state != ChangeState::Succeeded)
+    let Some(secret) = last_secret_deploy(history) else { return false };
+    if state(secret).is_none_or(|state| state == ChangeState::Succeeded) {
+        return false;
+    }
+
+    // A scaling says nothing about the release, and a later restart shows that the user has repaired the fault.
+    let release = super::changes(history).find(|change| change.kind != ChangeKind::Scale);
+    let mut later = history.revisions.iter().rev().take_while(|change| change.row.revision != secret.row.revision);
+    let has_succeeded = |change: &TypedRevision| state(change) == Some(ChangeState::Succeeded);
+    release.is_some_and(has_succeeded)
+        && !later.any(|change| change.kind == ChangeKind::Restart && has_succeeded(change))
 }
 
 /// Whether a service is left without tasks.
@@ -167,7 +175,10 @@ mod tests {
             ("deploy deploy secret:open", true),
             ("deploy deploy secret:rolled_back undone restart:failed", true),
             ("deploy deploy secret:failed secret", false),
+            ("deploy deploy secret:failed restart", false),
+            ("deploy deploy scale secret:failed", true),
             ("deploy deploy:failed secret:failed", false),
+            ("deploy deploy:failed scale secret:failed", false),
             ("deploy deploy restart:failed", false),
         ] {
             assert_eq!(is_broken_by_secret(&history(changes)), expected, "{changes}");
