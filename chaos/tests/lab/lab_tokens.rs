@@ -5,6 +5,7 @@ use std::thread;
 use rialto_chaos::netns::{Machine, Output, run_within};
 use rialto_protocol::api::TokenRow;
 
+use crate::lab_terminal::Terminal;
 use crate::{TIMEOUT, cluster_of, wait_for_output};
 
 /// Runs `rialto` with a token.
@@ -74,6 +75,14 @@ fn a_removal_can_keep_the_tokens_of_a_machine_that_then_refuses_changes() {
     let token = second.done(&["token", "create", "--user", "ada", "--cluster-admin"]).unwrap().stdout;
     let token = token.trim();
     wait_for("the token's record arrives", first, &["token", "ls"], |text| text.contains("ada"));
+
+    // A user who only answers "no" keeps the machine, and with it the token.
+    let mut terminal = Terminal::begin(first, 200, 50, &["machine", "rm", second.name(), "--force"]);
+    for question in ["has signed? [y/N]", "and end the 1 token? [y/N]"] {
+        terminal.until_shown(question);
+        terminal.press("n\n");
+    }
+    assert_eq!(terminal.code(), 1);
 
     // The user's own token is at stake. The second command stands for one that follows an interruption.
     for _ in 0..2 {

@@ -35,6 +35,9 @@ pub async fn rm(client: &Client, out: Output, machine: &str, options: Options) -
     {
         let tokens = human::count(u64::from(count), "token");
         keep_tokens = prompt::ask(&format!("keep the {tokens} that {machine} has signed?"))?;
+
+        // A user who answers "no" may mean to cancel, and a token that has ended does not come back.
+        prompt::confirm(&format!("remove machine {machine} and end the {tokens}?"), keep_tokens)?;
     }
 
     let removed = match keep_tokens {
