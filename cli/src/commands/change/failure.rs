@@ -131,9 +131,13 @@ fn next_step(awaited: &Awaited<'_>, result: &ChangeResult, spec: Option<&AppSpec
         steps.push(format!("`rialto job retry {job}` repeats only its failed tasks"));
     }
 
-    // A deploy delivers a changed secret as a restart. A rollback restores only definitions, so it would not help.
-    if result.kind == "restart" && spec.is_some_and(has_secrets) {
+    // A rollback restores only definitions, so it keeps a wrong secret.
+    let may_be_secret = matches!(result.kind.as_str(), "restart" | "rollback") && spec.is_some_and(has_secrets);
+    if may_be_secret {
         steps.push("if a secret has changed, deploy its earlier value, because no rollback restores that".into());
+    }
+    // A deploy delivers a changed secret as a restart, which leaves no definition to undo.
+    if may_be_secret && result.kind == "restart" {
         return steps.join("; ");
     }
 
@@ -207,7 +211,7 @@ mod tests {
         let names = ["shop".to_string()];
         let awaited = Awaited { subject: Subject::Change("0b"), names: &names, before: &Default::default() };
 
-        for (kind, expected) in [("restart", [true, false]), ("deploy", [false, true])] {
+        for (kind, expected) in [("restart", [true, false]), ("deploy", [false, true]), ("rollback", [true, true])] {
             let mut result = ChangeResult::default();
             result.kind = kind.into();
             result.state = ChangeState::Failed;

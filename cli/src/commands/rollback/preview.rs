@@ -33,7 +33,8 @@ pub async fn confirm(
         let message =
             format!("the last deploy of {app} only delivered a secret, and a rollback cannot restore a secret");
         return Err(Failure::new(Exit::Refused, message).hint(format!(
-            "deploy the secret's earlier value; `rialto rollback {app} --revision {}` undoes the change before that deploy",
+            "to repair {app}, deploy the secret's earlier value; if you mean to undo the release before it and keep the \
+             new secret, run `rialto rollback {app} --revision {} --wait`",
             short(revision)
         )));
     }
