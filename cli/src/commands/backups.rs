@@ -154,7 +154,11 @@ pub fn summary(status: &ClusterBackupStatus) -> String {
 fn shown(status: &ClusterBackupStatus) -> String {
     let mut pairs = Vec::new();
     match &status.policy {
-        None => pairs.push(("target", "none; schedule backups with `rialto backups enable TARGET`".to_string())),
+        None => {
+            let advice = "schedule backups of the cluster's state with `rialto backups enable TARGET`";
+            pairs.push(("target", format!("none; {advice}")));
+            pairs.push(("volumes", "have their own backups; see `rialto backups ls --volume NAME`".into()));
+        }
         Some(policy) => {
             let last = status.last.as_ref().map_or("none".into(), |last| {
                 let (age, size) = (human::seconds(last.age_seconds), human::bytes(last.bytes));

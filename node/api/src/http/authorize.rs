@@ -144,7 +144,7 @@ async fn admit(validity: &Validity, credential: Credential, access: Access) -> R
     let denied = |message: String| Problem::new(ErrorCode::Denied, message);
     let (Access::AnyNamespace(needed) | Access::Namespace(needed)) = access else {
         return Err(denied(format!("this request needs a cluster administrator, and {user} is not one"))
-            .hint("use a peer's Unix socket, or a token from `rialto token create --cluster-admin`"));
+            .hint("ask a cluster administrator to do this, or use a peer's Unix socket"));
     };
     let own = validity.namespaces_of(authority).await?;
     let choose = || format!("select one of your namespaces with --namespace: {}", listed(own.iter().cloned()));
