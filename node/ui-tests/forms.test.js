@@ -196,3 +196,26 @@ test("the form for backups takes the first one, and replaces no secret", async (
   assert.deepEqual([secrets.length, secrets[0].set_at], [1, theirs[0].set_at]);
   assert.ok((await get(token, "/volumes")).volumes[0].backup.succeeded_at);
 });
+
+test("the form for backups keeps its secret and its retention when a target is corrected", async (t) => {
+  t.after(() => cli("rm", "--volumes", "--yes", "desk"));
+  t.after(() => rmSync(`${TARGET}/${NAMESPACE}`, { recursive: true, force: true }));
+  await deploy(APP, ["--namespace", NAMESPACE]);
+  const { page, token } = await openOnPhone(t);
+  const { dialog, apply, fill, review } = await form(page, "Set up backups");
+  await fill("Target", `${TARGET}/${NAMESPACE}/absent`);
+  await dialog.getByLabel("Credentials").selectOption("");
+  await review();
+  await dialog.getByLabel("I have stored the password").check();
+  await apply.click();
+  await dialog.getByText("The settings are stored, but the backup").waitFor();
+  const { secrets } = await get(token, "/secrets");
+
+  await fill("Target", TARGET);
+  await review();
+  await apply.click();
+  await dialog.getByText("Backed up desk/notes").waitFor();
+  assert.match(await dialog.innerText(), /keep:\s+daily: 7\s+[^]*file: backup\S*\.env/);
+  const names = (/** @type {Array<{name: string}>} */ rows) => rows.map((row) => row.name);
+  assert.deepEqual(names((await get(token, "/secrets")).secrets), names(secrets));
+});

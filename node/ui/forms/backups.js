@@ -183,6 +183,12 @@ export async function backupForm(deployed, only) {
   );
   adapt();
 
+  /**
+   * The secrets that this dialog has stored, by their content. Another attempt after a wrong target uses the same one.
+   * @type {Map<string, ReturnType<typeof existingSecret>>}
+   */
+  const created = new Map();
+
   changeDialog(target, {
     title: "Set up backups",
     fields: [
@@ -197,16 +203,19 @@ export async function backupForm(deployed, only) {
       const chosen = volumesOf(current).filter((volume) => selected.includes(volume.name));
       if (chosen.length < selected.length) throw new Error(`The app ${app} has lost a selected volume`);
 
+      const text = secret.value ? "" : credentials.text();
       const { key, declaration, ...rest } = secret.value
         ? existingSecret(current, secret.value)
-        : newSecret(app, await secretNames(target.namespace), credentials.text());
+        : (created.get(text) ?? newSecret(app, await secretNames(target.namespace), text));
       const settings = { to: to.value.trim(), schedule: schedule.value.trim(), secret: key };
       // Another retention would delete backups that the user has chosen to keep.
       const hadBackup = (/** @type {Volume} */ volume) =>
         policyOf(volume) || stored.some((row) => row.backup && isInstance(volume, row));
-      const override = forVolumes(chosen, (volume) => ({
-        backup: hadBackup(volume) ? settings : { ...settings, keep: KEEP },
-      }));
+      const override = forVolumes(chosen, (volume) => {
+        // The lines for the user's file repeat the present retention, which may be from this form too.
+        const keep = hadBackup(volume) ? { ...policyOf(volume)?.keep } : KEEP;
+        return { backup: Object.keys(keep).length ? { ...settings, keep } : settings };
+      });
 
       // The first backup of a volume starts with its tasks.
       const inUse = chosen.filter((volume) => volume.isInUse);
@@ -214,7 +223,10 @@ export async function backupForm(deployed, only) {
       return {
         ...rest,
         override: { ...override, ...declaration },
-        verify: (report) => awaitBackups(target.namespace, inUse, before, report),
+        verify(report) {
+          if (text) created.set(text, { key, declaration });
+          return awaitBackups(target.namespace, inUse, before, report);
+        },
         done:
           inUse.length === chosen.length
             ? `Backed up ${selected.join(", ")}. Further backups follow the schedule.`
