@@ -200,10 +200,12 @@ test("the form for backups takes the first one, and replaces no secret", async (
 test("the form for backups keeps its secret and its retention when a target is corrected", async (t) => {
   t.after(() => cli("rm", "--volumes", "--yes", "desk"));
   t.after(() => rmSync(`${TARGET}/${NAMESPACE}`, { recursive: true, force: true }));
+  mkdirSync(`${TARGET}/${NAMESPACE}`, { recursive: true });
+  writeFileSync(`${TARGET}/${NAMESPACE}/file`, "");
   await deploy(APP, ["--namespace", NAMESPACE]);
   const { page, token } = await openOnPhone(t);
   const { dialog, apply, fill, review } = await form(page, "Set up backups");
-  await fill("Target", `${TARGET}/${NAMESPACE}/absent`);
+  await fill("Target", `${TARGET}/${NAMESPACE}/file`);
   await dialog.getByLabel("Credentials").selectOption("");
   await review();
   await dialog.getByLabel("I have stored the password").check();
@@ -211,7 +213,7 @@ test("the form for backups keeps its secret and its retention when a target is c
   await dialog.getByText("The settings are stored, but the backup").waitFor();
   const { secrets } = await get(token, "/secrets");
 
-  await fill("Target", TARGET);
+  await fill("Target", `${TARGET}/${NAMESPACE}/directory`);
   await review();
   await apply.click();
   await dialog.getByText("Backed up desk/notes").waitFor();

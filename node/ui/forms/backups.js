@@ -204,9 +204,11 @@ export async function backupForm(deployed, only) {
       if (chosen.length < selected.length) throw new Error(`The app ${app} has lost a selected volume`);
 
       const text = secret.value ? "" : credentials.text();
-      const { key, declaration, ...rest } = secret.value
-        ? existingSecret(current, secret.value)
-        : (created.get(text) ?? newSecret(app, await secretNames(target.namespace), text));
+      const earlier = created.get(text);
+      const existing = earlier ? `${app}/${earlier.key}` : secret.value;
+      const { key, declaration, ...rest } = existing
+        ? existingSecret(current, existing)
+        : newSecret(app, await secretNames(target.namespace), text);
       const settings = { to: to.value.trim(), schedule: schedule.value.trim(), secret: key };
       // Another retention would delete backups that the user has chosen to keep.
       const hadBackup = (/** @type {Volume} */ volume) =>
@@ -223,8 +225,9 @@ export async function backupForm(deployed, only) {
       return {
         ...rest,
         override: { ...override, ...declaration },
+        earlier: earlier?.declaration,
         verify(report) {
-          if (text) created.set(text, { key, declaration });
+          if (!existing) created.set(text, { key, declaration });
           return awaitBackups(target.namespace, inUse, before, report);
         },
         done:

@@ -25,6 +25,7 @@ import { failure, follow, resultOf } from "./result.js";
 /**
  * @typedef {object} Change
  * @property {import("./override.js").Mapping} override
+ * @property {import("./override.js").Mapping} [earlier] What an earlier attempt has stored, and the user's file lacks too.
  * @property {string} done The message of its success.
  * @property {Array<{path: string, text: string}>} [files] The files of the new secrets.
  * @property {Child} [notes] What the user should know before applying it.
@@ -80,7 +81,7 @@ async function makePlan({ app, namespace }, form) {
   if (!plan) throw failure(errors[0]?.message ?? "The peer has made no plan", errors[0]?.hint);
 
   const own = warnings.filter((warning) => warning.file === OVERRIDE).map((warning) => warning.message);
-  const lines = toYaml(withOwnNames(change.override, deployed.spec));
+  const lines = toYaml(withOwnNames({ ...change.override, ...change.earlier }, deployed.spec));
   return { id: changeId(), change, lines, upload, plan, warnings: own, source };
 }
 
