@@ -194,7 +194,8 @@ test("a deployer stops and starts a service and the app", async (t) => {
 
   await goTo(page, "Tasks");
   await page.getByRole("row", { name: /depot.store.1/ }).waitFor();
-  assert.equal(await page.getByRole("row", { name: /stopped/ }).count(), 0);
+  // A task that is still stopping is current, and its row gives "its service was stopped" as the reason.
+  await until(async () => (await page.getByRole("row", { name: /stopped/ }).count()) === 0);
   await page.getByRole("button", { name: /^All/ }).click();
   await page.getByRole("row", { name: /depot.aide.1.*stopped/ }).waitFor();
   assert.match(await page.locator("tbody tr").first().innerText(), /^depot.store.1\s+running/);
