@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use crate::Shared;
 use crate::http::error::Problem;
 use crate::http::extract::{self, NoOptions, Options, Segment, Segments};
-use crate::http::forward::Duplex;
+use crate::http::forward::{Duplex, encode};
 use crate::http::ndjson::{Lines, stream_of};
 use crate::http::principal::Identity;
 use crate::tasks::sessions::{bridge, require_role, require_upgrade};
@@ -35,10 +35,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 pub async fn start(
     api: Shared,
     identity: Identity,
-    Segment(name): Segment,
+    Segment(asked): Segment,
     _: Options<NoOptions>,
 ) -> Result<Response, Problem> {
-    let at = find(&api, &name, None).await?;
+    let at = find(&api, &asked, None).await?;
     let name = unqualify(&at.volume.name).1;
     if !at.counts {
         return Err(Problem::new(ErrorCode::Conflict, format!("volume {name} on {} was released", at.machine)));
@@ -51,7 +51,8 @@ pub async fn start(
                 format!("volume {name} is on {}, which is down", at.machine),
             ));
         }
-        let path = format!("/v1/volumes/{}/backups", at.volume.id.hex());
+        // The machine resolves the name again. It may have just converted the volume, which gives it another id.
+        let path = format!("/v1/volumes/{}/backups", encode(&asked));
         return send_bare(&api, at.owner, &at.machine, Method::POST, path).await;
     }
     let stored = at.volume.name.clone();
