@@ -120,6 +120,10 @@ impl NullCluster {
                 self.next.push((to, Input::Peer { from: self.peers[at].0, message, verified: true }));
                 continue;
             }
+            // The daemon counts the hours of a task without answering the brain.
+            if matches!(output, Output::Meter { .. }) {
+                continue;
+            }
             let event = match output.into_effect().expect("these peers need no newer output") {
                 Effect::Commit { commit, drafts, .. } => {
                     for record in drafts.iter().flat_map(|draft| &draft.records) {
